@@ -48,9 +48,10 @@ func (q *queue) checkReceiverLocked(c *Client, pending []pendingMessage) error {
 
 // survivesRefusalBy reports whether o belongs to c's connection, and that connection stays open after a refused publish.
 func (c *Client) survivesRefusalBy(o *Owner) bool {
-	id := c.Connection().ID()
+	conn := c.Connection()
+	sameConnection := conn.onInterrupt != nil && conn == o.client.Connection() // see Connection.OnInterrupt
 	staysOpen := c.Chain == nil || c.Chain.OnlyUnavailable
-	return staysOpen && id != 0 && id == o.client.Connection().ID()
+	return sameConnection && staysOpen
 }
 
 // subscriberCatchingUpLocked reports whether publishers should wait for the queue's subscriber.

@@ -263,8 +263,8 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (s
 
 // configureDurable applies the client's settings to a new durable subscription's queue.
 //
-// Any user who may read a topic can create a durable subscription to it. The user's share of the store keeps a
-// subscription without limits from filling the disk.
+// Any user who may read a topic can create a durable subscription to it. The subscriptions' share of the store keeps
+// one without limits from filling the disk.
 func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
 	cfg.Charge = settings.ChargeSubscription
 	cfg.Overflow = settings.OverflowDropOldest

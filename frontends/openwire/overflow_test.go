@@ -18,7 +18,7 @@ func limitBuffersToTwo(c *configs.Config) {
 func fullDestination(c client, temporary bool) wire.Destination {
 	to := wire.Destination{Kind: wire.Topic, Name: "t"}
 	if temporary {
-		to = wire.Destination{Kind: wire.TempQueue, Name: c.Producer.ConnectionID + ":1"}
+		to = wire.Destination{Kind: wire.TempQueue, Name: string(c.Producer.ConnectionID) + ":1"}
 		c.do(&wire.DestinationInfo{ConnectionID: c.Producer.ConnectionID, Destination: to})
 	} else {
 		c.consume(to, 0)
