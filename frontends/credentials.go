@@ -25,7 +25,7 @@ func Credentials(c net.Conn, user, password string) plugins.Credentials {
 		}
 		login.AllowAnonymous = accepted.AllowsAnonymous()
 		login.RequireLogin = accepted.RequiresLogin()
-		login.TrustName = accepted.listener.limits.TrustNames
+		login.TrustName = accepted.TrustsNames()
 	}
 	login.User = user
 	login.Password = password
@@ -33,10 +33,22 @@ func Credentials(c net.Conn, user, password string) plugins.Credentials {
 }
 
 // AllowsAnonymous reports whether c's listener admits clients without credentials, even if the broker checks logins.
-func (c *Conn) AllowsAnonymous() bool { return c.listener.limits.AllowAnonymous }
+func (c *Conn) AllowsAnonymous() bool {
+	return c.listener.limits.AllowAnonymous && !c.AnonymousRevoked()
+}
 
 // RequiresLogin reports whether c's listener refuses clients without credentials, even if the broker checks no logins.
-func (c *Conn) RequiresLogin() bool { return c.listener.limits.RequireLogin }
+func (c *Conn) RequiresLogin() bool { return c.listener.limits.RequireLogin || c.AnonymousRevoked() }
+
+// AnonymousRevoked reports whether c's listener has stopped admitting clients without credentials since it was opened. Those
+// that it has admitted must be disconnected.
+func (c *Conn) AnonymousRevoked() bool {
+	revoked := c.listener.limits.AnonymousRevoked
+	return revoked != nil && revoked()
+}
+
+// TrustsNames reports whether c's listener takes a client for the user that it names, while the broker checks no passwords.
+func (c *Conn) TrustsNames() bool { return c.listener.limits.TrustNames }
 
 // CertificateUser reports whether the client has presented a certificate that its listener treats as a login. If so, the
 // client's other credentials do not count, and name is the certificate's first common name. A client whose name is empty

@@ -36,6 +36,8 @@ type connRegistry struct {
 	disabled func(user string) bool
 	now      func() time.Time // see plugins.Host.Now
 
+	checksPasswords func() bool
+
 	mu         sync.Mutex
 	head, tail *connEntry
 	counts     map[string]int // number of open connections, by plugin name
@@ -198,11 +200,20 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 		case p.Expires != 0 && p.Expires <= e.registry.now().UnixMilli():
 			return plugins.ErrCredentialsExpired
 		case p.Valid != nil && !p.Valid(), e.registry.disabled != nil && e.registry.disabled(p.Name),
-			e.socket != nil && e.socket.Revoked():
+			e.socket != nil && e.socket.Revoked(), e.needsLogin(p):
 			return plugins.ErrCredentialsRevoked
 		}
 		return nil
 	})
+}
+
+// needsLogin reports whether the client was admitted without a check, by a listener that a reload has closed to such clients.
+func (e *connEntry) needsLogin(p core.Principal) bool {
+	if e.socket == nil || !e.socket.AnonymousRevoked() {
+		return false
+	}
+	nameUnchecked := e.socket.TrustsNames() && !e.registry.checksPasswords()
+	return p.Name == "" || nameUnchecked
 }
 
 func (e *connEntry) revoke(reason error) {

@@ -151,6 +151,7 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 		AllowAnonymous: n.config.AllowsAnonymous(l.Name),
 		// checkLogins sees only this node's files, and a cluster may lack the users that they list.
 		RequireLogin:     n.config.RequiresLogin(l.Name) || identityUnstated(n.config, l),
+		AnonymousRevoked: func() bool { return n.anonymousRevoked(l.Name) },
 		CertificateLogin: n.config.CertificateLogin(l.Name),
 		TrustNames:       n.config.Listeners[l.Name].Identity == "name",
 		PerAddress:       n.config.AddressLimit(l.Name),
@@ -178,6 +179,7 @@ func (n *Node) limitConnections() {
 	if len(anonymousListeners(n.config)) > 0 {
 		n.conns.anonymousShare = "\x00anonymous" // not a valid user name
 	}
+	n.conns.checksPasswords = n.plugins.AuthRequired
 	n.conns.onFull = func(protocol string, info plugins.ConnInfo) {
 		n.dropped.WithLabelValues(protocol, reason).Inc()
 		warnings.Warn(info.Principal.Remote, "reason", reason)

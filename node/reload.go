@@ -28,6 +28,7 @@ type reloadState struct {
 	startSums  map[string]filewatch.Sum        // the files at startup
 	paths      atomic.Pointer[[]string]        // the paths of the files below, for reading without mu
 	queues     atomic.Pointer[[]configs.Queue] // applied.Queues, for reading without mu
+	revoked    atomic.Pointer[[]string]        // see Node.revokedListeners
 	problems   problems
 	database   *databaseURL
 
@@ -56,6 +57,7 @@ func (r *reloadState) start(c configs.Config, s *pluginhost.Set) {
 	}
 	r.reloadable["acl_file"] = c.Clustered() // see withReloadedACL
 	r.database = &databaseURL{config: c.With(), current: string(c.Cluster.DatabaseURL)}
+	r.revoked.Store(new([]string))
 	r.setApplied(c.With())
 	r.startSums = filewatch.Read(r.watched())
 	r.sums = maps.Clone(r.startSums)
@@ -145,6 +147,7 @@ func (r *reloadState) reportFailure() {
 //   - It rereads the TLS and ACL files from the paths that the node was started with.
 //   - It passes each plugin its section of c.
 //   - It applies the quotas, the admin roles and tokens, the policies, and the declared queues and bindings.
+//   - It closes to anonymous clients the listeners that no longer allow them.
 //
 // Other settings in c do not take effect. A cluster node only compares the definitions in c with those of the cluster.
 func (n *Node) Reload(c configs.Config) error {
@@ -211,8 +214,10 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 
 	r := &n.reloads
 	var applied configs.Config
-	applied, result.Changed, r.needRestart = r.merge(c, failed)
+	applied, result.Changed, r.needRestart = n.mergeReloaded(c, failed)
+	r.revoked.Store(new(n.revokedListeners(c)))
 	r.setApplied(applied)
+	n.logMalformedLines()
 	n.logEffectsOfFiles(applied.Admin)
 	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
@@ -221,7 +226,7 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	n.syncFiles()
 	n.logHints(configHints(c))
 	result.Hints = n.files.defined.hints(c)
-	result.Warnings = n.definitionProblems()
+	result.Warnings = append(n.definitionProblems(), n.malformedLines()...)
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
 		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
@@ -247,6 +252,21 @@ func (n *Node) readDefinitions(c configs.Config, failed map[string]bool) (errs e
 		errs = errors.Join(errs, err)
 	}
 	return errs
+}
+
+// malformedLines describes the lines of the password file that lock a user or are ignored.
+func (n *Node) malformedLines() []string {
+	_, store := n.plugins.CredentialStore(definitions.KindUser)
+	if w, ok := store.(plugins.Warner); ok {
+		return w.Warnings()
+	}
+	return nil
+}
+
+func (n *Node) logMalformedLines() {
+	for _, problem := range n.malformedLines() {
+		n.log.Warn("malformed line in the password file", "problem", problem)
+	}
 }
 
 // provisionedElsewhere returns the warnings for a reload of a node that does not apply the declared queues.
@@ -349,6 +369,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	}
 
 	if definitionsLoaded {
+		n.logMalformedLines()
 		n.logEffectsOfFiles(n.access.adminSettings())
 		n.syncFiles()
 	}
@@ -360,7 +381,11 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	}
 }
 
-var errStillChanging = errors.New("the file changed while it was read")
+var (
+	errStillChanging = errors.New("the file changed while it was read")
+	errCutShort      = errors.New("the file ends in the middle of a line; " +
+		"if it is complete, add a newline or run 'broker reload'")
+)
 
 // loadIfComplete is like loadFile for a file that has settled with the given sum, but refuses one that seems half-written.
 func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
@@ -369,8 +394,7 @@ func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 		// Many programs truncate a file before they write it, and an empty list of users, rules or tokens is valid.
 		return errors.New("the file is empty; if that is intended, run 'broker reload'")
 	case f.Setting.Key == "acl_file" && sum.CutShort: // it may be valid, but lack its deny rules
-		return errors.New("the file ends in the middle of a line; " +
-			"if it is complete, add a newline or run 'broker reload'")
+		return errCutShort
 	}
 	before := maps.Clone(n.files.defined)
 	if err := n.loadFile(f); err != nil {
@@ -379,6 +403,10 @@ func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 	kind := n.plugins.KindIn(f)
 	if kind == "" {
 		return nil
+	}
+	if f.Setting.Key == "users_file" && sum.CutShort && len(n.malformedLines()) > 0 { // it may lack most users
+		n.files.defined = before
+		return errCutShort
 	}
 	// All files of a kind are read together, so a changed password file must not bring in a truncated users_file.
 	emptiedOther := slices.ContainsFunc(n.reloads.watched(), func(path string) bool {
@@ -433,7 +461,7 @@ func (n *Node) reportFile(f configs.File, err error) {
 
 // unapplied describes where the node differs from its configuration.
 func (n *Node) unapplied() []string {
-	return slices.Concat(n.reloads.problems.list(), n.queues.problems.list(), n.definitionProblems())
+	return slices.Concat(n.reloads.problems.list(), n.queues.problems.list(), n.definitionProblems(), n.malformedLines())
 }
 
 // checkConfiguration is the health check that reports what is unapplied. It never fails, because the node still
@@ -451,6 +479,9 @@ func (n *Node) summarizeConfiguration() (string, error) {
 	keys := append(n.reloads.problems.keys(), n.queues.problems.keys()...)
 	for _, p := range n.definitions.Problems() {
 		keys = append(keys, settingOf(p.Kind))
+	}
+	if len(n.malformedLines()) > 0 {
+		keys = append(keys, settingOf(definitions.KindUser))
 	}
 	if len(keys) == 0 {
 		return "in effect", nil

@@ -72,7 +72,7 @@ func (n *Node) planSettings(c configs.Config) adminapi.Reloaded {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	result := adminapi.Reloaded{Node: n.config.Node.Name}
-	_, result.Changed, result.NeedRestart = r.merge(c, nil)
+	_, result.Changed, result.NeedRestart = n.mergeReloaded(c, nil)
 	result.NeedRestart = r.withClusterFiles(result.NeedRestart)
 	err := n.files.check(n.config, c, n.plugins)
 	for p, checker := range pluginhost.Implementing[plugins.FileChecker](n.plugins.Enabled()) {

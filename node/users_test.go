@@ -79,14 +79,6 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 	check("worker", "new-secret", true)
 	check("guest", "guest", true)
 
-	if err := os.WriteFile(file, []byte("worker:plain"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "line 1") {
-		t.Errorf("Reload with an invalid file = %v, want a line number", err)
-	}
-	check("worker", "new-secret", true)
-
 	// A file without users admits nobody, both after a reload and at startup.
 	public := address
 	for _, text := range []string{"", "# nobody\n"} {
@@ -95,6 +87,33 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 		for _, address = range []string{public, run(t, broker.Set("users_file", file)).Addr("stomp")} {
 			check("worker", "new-secret", false)
 			check("", "", false)
+		}
+	}
+}
+
+func TestMalformedLineDoesNotDelayARevocation(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "users")
+	writeUsers(t, file, "ann", "p", "bob", "p", "eve", "p")
+	var log logs
+	n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))), broker.Set("users_file", file))
+	locked, removed, bystander := stompAs(t, n, "ann", ""), stompAs(t, n, "bob", ""), stompAs(t, n, "eve", "")
+	text, err := os.ReadFile(file)
+	noError(t, err)
+	lines := strings.Split(string(text), "\n")
+	noError(t, os.WriteFile(file, []byte(strings.Replace(lines[0], ":", ":!", 1)+"\nsecret\n"+lines[2]+"\n"), 0o600))
+
+	noError(t, n.Reload(n.Config()))
+	locked.awaitClose()
+	removed.awaitClose()
+	bystander.exchange("SEND\ndestination:/queue/q\nreceipt:r\n\nx\x00", "RECEIPT")
+	if got := log.String(); !strings.Contains(got, "line 1: user") || !strings.Contains(got, "line 2 is") || strings.Contains(got, "secret") {
+		t.Errorf("want the numbers of both lines, and not their text, in the log:\n%s", got)
+	}
+	for _, started := range []*broker.Node{n, run(t, broker.Set("users_file", file))} {
+		for user, want := range map[string]bool{"ann": false, "bob": false, "eve": true} {
+			if got := login(t, started.Addr("stomp"), user, "p") == ""; got != want {
+				t.Errorf("%s can log in: %t, want %t", user, got, want)
+			}
 		}
 	}
 }

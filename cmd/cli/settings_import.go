@@ -63,8 +63,14 @@ func (m *configImport) load(sources configs.Sources, sections []configs.Section)
 }
 
 // checkReloaded refuses the changes to access that Mosquitto applies on SIGHUP, but that need a restart here. A reload that
-// applied only the rest would make the broker look more secure than it is.
+// applied only the rest would make the broker look more secure than it is. But a new "allow_anonymous false" must not
+// wait, so the node then applies what it can, and reports what needs a restart.
 func (m *configImport) checkReloaded(c configs.Config) error {
+	for name := range m.started.Config.Listeners {
+		if c.RequiresLogin(name) && !m.started.Config.RequiresLogin(name) {
+			return nil
+		}
+	}
 	for _, f := range c.Fields() {
 		if (f.Key == "listeners" || f.Key == "acl_file") && f.Differs(m.started.Config, c) {
 			return fmt.Errorf("%s: restart the broker to change its listeners, allow_anonymous or acl_file; "+

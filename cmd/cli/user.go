@@ -26,15 +26,17 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	c := addClient(cmd)
 	f := &usersFile{settings: settings}
 	remove := newDefinitionRemoveCommand(std, c, adminapi.DeleteUser,
-		"user", "Remove a user's password, role and access keys, which closes their connections")
-	remove.Long = "The name is also disabled if the user's subscriptions might otherwise keep working.\n" +
+		"user", "Remove a user's password, access keys, role, permissions and webhooks")
+	remove.Long = "The user's connections are closed, and their bindings, SNS subscriptions and forwarding rules stop\n" +
+		"permanently. Deny rules and queued messages remain. The name is also disabled if a file still grants it\n" +
+		"access, or if a subscription might otherwise keep working.\n" +
 		"With --config or --users-file, only the password is removed."
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
 	list := newDefinitionListCommand(std, c, adminapi.ListUsers,
 		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
 	f.addFlags(std, list, func([]string) error {
-		return f.list(&output{format: list.Flag("output").Value.String(), w: std.out})
+		return f.list(std, &output{format: list.Flag("output").Value.String(), w: std.out})
 	}, "search", "count")
 	cmd.AddCommand(
 		newUserAddCommand(std, c, f),

@@ -90,11 +90,11 @@ func (f *usersFile) isListed(name string) bool {
 
 // replace puts a new line, which may be empty, in the place of the user's line, or at the end of the file. The check
 // callback learns whether the user exists, and can refuse the edit.
-func (f *usersFile) replace(ctx context.Context, name, line string, check func(exists bool) error) error {
+func (f *usersFile) replace(ctx context.Context, std streams, name, line string, check func(exists bool) error) error {
 	return atomicfile.Edit(ctx, f.path, func(old []byte) (text []byte, err error) {
 		exists := false
 		for l := range strings.Lines(string(old)) {
-			if user, _, _ := strings.Cut(strings.TrimSpace(l), ":"); user == name && !strings.HasPrefix(name, "#") {
+			if user, _, _ := strings.Cut(l, ":"); strings.TrimSpace(user) == name && !strings.HasPrefix(name, "#") {
 				text = append(text, line...)
 				line = ""
 				exists = true
@@ -109,11 +109,23 @@ func (f *usersFile) replace(ctx context.Context, name, line string, check func(e
 		if len(text) == 0 {
 			return []byte(noUsersComment), nil
 		}
-		if _, err := passwd.ParseUsers(bytes.NewReader(text)); err != nil {
+		users, err := passwd.ParseUsers(bytes.NewReader(text))
+		if err != nil {
 			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
 		}
+		// A file with malformed lines may be no password file at all, but they must not delay a revocation.
+		if problems := users.Problems(); len(problems) > 0 && !exists {
+			return nil, failf(exitUsage, "%s was not changed, because it is malformed: %s", f.path, problems[0])
+		}
+		f.warnOfProblems(std, users)
 		return text, nil
 	})
+}
+
+func (f *usersFile) warnOfProblems(std streams, users *passwd.Users) {
+	for _, problem := range users.Problems() {
+		printEscaped(std.err, "warning: %s: %s\n", f.path, problem)
+	}
 }
 
 func (f *usersFile) add(ctx context.Context, std streams, name string, generate, replace bool) (err error) {
@@ -136,7 +148,7 @@ func (f *usersFile) add(ctx context.Context, std streams, name string, generate,
 	if err != nil {
 		return fail(exitUsage, err)
 	}
-	err = f.replace(ctx, name, line+"\n", func(exists bool) error {
+	err = f.replace(ctx, std, name, line+"\n", func(exists bool) error {
 		if exists && !replace {
 			return failf(exitConflict, "user %q already exists; use --replace to change the password", name)
 		}
@@ -157,7 +169,7 @@ func (f *usersFile) add(ctx context.Context, std streams, name string, generate,
 }
 
 func (f *usersFile) remove(ctx context.Context, std streams, name string) error {
-	err := f.replace(ctx, name, "", func(exists bool) error {
+	err := f.replace(ctx, std, name, "", func(exists bool) error {
 		switch {
 		case exists:
 			return nil
@@ -177,7 +189,7 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 	return nil
 }
 
-func (f *usersFile) list(out *output) error {
+func (f *usersFile) list(std streams, out *output) error {
 	text, err := os.ReadFile(f.path)
 	if err != nil {
 		return fail(exitUsage, err)
@@ -186,6 +198,7 @@ func (f *usersFile) list(out *output) error {
 	if err != nil {
 		return failf(exitUsage, "%s: %v", f.path, err)
 	}
+	f.warnOfProblems(std, users)
 	names := users.Names()
 	t := table{header: []string{"NAME", "SOURCE"}}
 	for _, name := range names {

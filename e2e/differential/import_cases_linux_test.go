@@ -3,6 +3,8 @@ package differential
 import (
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -145,6 +147,34 @@ func TestImportRereadsEmptiedFiles(t *testing.T) {
 			n.Kill()
 			start(s)
 			s.check(want)
+		})
+	}
+}
+
+func TestImportStopsAdmittingAnonymousClientsOnSIGHUP(t *testing.T) {
+	const directives = "listener PLAIN; password_file p; acl_file a; allow_anonymous "
+	b, anonymous := plain("b", "secret"), plain("", "")
+	for name, start := range map[string]func(*site) *harness.Node{
+		"Mosquitto": (*site).startMosquitto,
+		"import": func(s *site) *harness.Node {
+			n, err := s.startLeaseMQ(false)
+			s.must(err)
+			return n
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newLoginSite(t, directives+"true", loginACL)
+			n := start(s)
+			if s.identify(anonymous) == refused {
+				t.Fatal("an anonymous client is refused from the start")
+			}
+			path := filepath.Join(s.dir, "mosquitto.conf")
+			text, err := os.ReadFile(path)
+			s.must(err)
+			s.write("mosquitto.conf", strings.Replace(string(text), "allow_anonymous true", "allow_anonymous false", 1))
+			s.must(n.Cmd.Process.Signal(syscall.SIGHUP))
+			s.must(harness.Eventually(harness.MQTTTimeout, func() (bool, error) { return s.identify(anonymous) == refused, nil }))
+			s.check(logins{b: "b"})
 		})
 	}
 }

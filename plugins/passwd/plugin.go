@@ -59,6 +59,8 @@ type Plugin struct {
 
 	listed atomic.Pointer[Users] // the "users" setting as it was last read, which saves hashing its passwords again
 
+	warnings atomic.Pointer[[]string] // the result of Warnings; may be nil
+
 	maxMemory int64 // limit in KiB: hashMemoryBudget, or less on a node with little memory
 }
 
@@ -96,6 +98,7 @@ func (*Plugin) CredentialKind() string { return "user" }
 func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, error) {
 	c := config.(*Config)
 	if !c.enabled() {
+		p.warnings.Store(nil)
 		return nil, nil
 	}
 	if len(c.Users) > maxConfiguredUsers {
@@ -105,18 +108,18 @@ func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, err
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	accounts, err := readAccounts(c.UsersFile)
+	file, err := readFile(c.UsersFile)
 	if err != nil {
 		return nil, err
 	}
-	credentials := make(map[string]plugins.Credential, len(accounts))
-	for name, a := range accounts {
-		credentials[name] = plugins.Credential{Secret: a.text, File: c.UsersFile}
-	}
+	credentials := make(map[string]plugins.Credential, len(file.accounts))
 	listed := map[string]*account{}
 	for _, u := range c.Users {
-		if _, ok := credentials[u.Name]; ok {
+		if listed[u.Name] != nil {
 			return nil, fmt.Errorf("users: user %q: defined twice", u.Name)
+		}
+		if file.accounts[u.Name] != nil {
+			file.lock(u.Name, "defined twice", errors.New("the users setting has the same name"))
 		}
 		a := p.listed.Load().accounts.Get(u.Name)
 		if a == nil || !a.isCached(string(u.Password)) {
@@ -127,8 +130,24 @@ func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, err
 		listed[u.Name] = a
 		credentials[u.Name] = plugins.Credential{Secret: a.text}
 	}
+	for name, a := range file.accounts {
+		credentials[name] = plugins.Credential{Secret: a.text, File: c.UsersFile}
+	}
 	p.listed.Store(new(Users).with(listed))
+	var warnings []string
+	for _, problem := range file.report() {
+		warnings = append(warnings, fmt.Sprintf("users_file: %s: %s", c.UsersFile, problem))
+	}
+	p.warnings.Store(&warnings)
 	return credentials, nil
+}
+
+// Warnings implements [plugins.Warner]. It describes the malformed lines that the password file had when it was last read.
+func (p *Plugin) Warnings() []string {
+	if warnings := p.warnings.Load(); warnings != nil {
+		return *warnings
+	}
+	return nil
 }
 
 // CheckCredential validates a user name and a password hash.
@@ -167,9 +186,9 @@ func (p *Plugin) SetCredentials(hashes map[string]plugins.Credential) {
 	p.users.Store(users.with(changed))
 }
 
-func readAccounts(path string) (map[string]*account, error) {
+func readFile(path string) (*passwordFile, error) {
 	if path == "" {
-		return nil, nil
+		return new(passwordFile), nil
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("users_file: %s is not a file", path)
@@ -179,7 +198,7 @@ func readAccounts(path string) (map[string]*account, error) {
 		return nil, fmt.Errorf("users_file: %w", err)
 	}
 	defer f.Close()
-	users, err := parseAccounts(f)
+	users, err := parseFile(f)
 	if err != nil {
 		return nil, fmt.Errorf("users_file: %s: %w", path, err)
 	}

@@ -50,12 +50,19 @@ func TestPluginAuthenticatesAndReloads(t *testing.T) {
 	if err := reload(p, &p.config); err != nil {
 		t.Fatal(err)
 	}
-	write("malformed")
-	if reload(p, &p.config) == nil {
-		t.Error("a malformed password file was accepted")
-	}
 	login("ann", "old", plugins.ErrUnauthenticated)
 	login("ann", "new", nil)
+
+	// A line that repeats a name of the users setting locks that user too.
+	write("ann:malformed\n" + argonLine("bob", "file") + "\n" + argonLine("eve", "new"))
+	p.config.Users = []User{{Name: "bob", Password: "setting"}}
+	if err := reload(p, &p.config); err != nil || len(p.Warnings()) != 2 {
+		t.Errorf("reloading returned %v with the warnings %q, want two warnings", err, p.Warnings())
+	}
+	login("ann", "new", plugins.ErrUnauthenticated)
+	login("bob", "file", plugins.ErrUnauthenticated)
+	login("bob", "setting", plugins.ErrUnauthenticated)
+	login("eve", "new", nil)
 }
 
 // reload replaces the plugin's users with those of c.

@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"unicode/utf8"
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
@@ -29,6 +30,7 @@ const (
 	MaxUsers         = 1_000_000
 	maxNameBytes     = 128
 	maxLineBytes     = 1 << 10
+	maxProblems      = 20 // malformed lines that are described
 	maxPasswordBytes = 1 << 10
 	maxBcryptBytes   = 72 // bcrypt ignores password bytes beyond this length
 	maxBcryptCost    = 16 // verifying a password at this cost takes about four seconds
@@ -54,6 +56,8 @@ type Users struct {
 	// times do not reveal which users exist. A wrong password of a user with a generated one is checked against it
 	// for the same reason. It is nil if no user has had a slow hash.
 	decoy hash
+
+	problems []string // see Problems
 }
 
 // An account holds a user's password. It is replaced only if the hash changes.
@@ -69,49 +73,99 @@ type hash interface {
 	matches(password string) bool
 }
 
-// ParseUsers parses a password file. Errors include the line number but never the hash.
+// lockedHash stands for the hash of a user whose line is malformed. No password is known to have it. Such a user still
+// exists, so that a typing error makes none of the user's subscriptions miss messages.
+const lockedHash = generatedPrefix + "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+// ParseUsers parses a password file. A malformed line locks the user that it names, and does not affect the others; see
+// [Users.Problems].
 func ParseUsers(r io.Reader) (*Users, error) {
-	accounts, err := parseAccounts(r)
+	f, err := parseFile(r)
 	if err != nil {
 		return nil, err
 	}
-	return new(Users).with(accounts), nil
+	users := new(Users).with(f.accounts)
+	users.problems = f.report()
+	return users, nil
 }
 
-func parseAccounts(r io.Reader) (map[string]*account, error) {
-	accounts := map[string]*account{}
-	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, maxLineBytes)
-	n := 1
-	for ; lines.Scan(); n++ {
-		line := strings.TrimSpace(lines.Text())
-		if line == "" || line[0] == '#' {
-			continue
+// Problems describes the malformed lines that ParseUsers has found. It includes their numbers but never a hash.
+func (u *Users) Problems() []string { return u.problems }
+
+// passwordFile is the content of a password file.
+type passwordFile struct {
+	accounts  map[string]*account
+	problems  []string // the first maxProblems
+	malformed int
+}
+
+func parseFile(r io.Reader) (*passwordFile, error) {
+	f := &passwordFile{accounts: map[string]*account{}}
+	lines := bufio.NewReaderSize(r, maxLineBytes)
+	for n := 1; ; n++ {
+		start, tooLong, err := lines.ReadLine()
+		line := strings.TrimSpace(string(start))
+		for more := tooLong; more && err == nil; {
+			_, more, err = lines.ReadLine()
 		}
-		name, text, ok := strings.Cut(line, ":")
-		if !ok || name == "" || len(name) > maxNameBytes {
-			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, err
 		}
-		if accounts[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password",
-				n, name)
+		if line != "" && line[0] != '#' {
+			f.add(n, line, tooLong)
 		}
-		if len(accounts) == MaxUsers {
+		if len(f.accounts) > MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
 		}
-		a, err := newAccount(text)
 		if err != nil {
-			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
+			return f, nil
 		}
-		accounts[name] = a
 	}
-	switch err := lines.Err(); {
-	case errors.Is(err, bufio.ErrTooLong):
-		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
-	case err != nil:
-		return nil, err
+}
+
+// add parses line number n. If it is too long, line holds only its start.
+func (f *passwordFile) add(n int, line string, tooLong bool) {
+	name, text, ok := strings.Cut(line, ":")
+	user := strings.TrimSpace(name)
+	if !ok || checkName(user) != nil || !utf8.ValidString(user) {
+		f.note(fmt.Sprintf("line %d is ignored: expected NAME:HASH, with a name of 1-%d bytes in UTF-8", n, maxNameBytes))
+		return
 	}
-	return accounts, nil
+	a, err := newAccount(text)
+	switch {
+	case tooLong:
+		err = fmt.Errorf("the line is longer than %d bytes", maxLineBytes)
+	case user != name:
+		err = errors.New("the name ends with a space")
+	case f.accounts[user] != nil:
+		err = errors.New("the user is defined twice; keep only the line with the current password")
+	}
+	if err != nil {
+		f.lock(user, fmt.Sprint("line ", n), err)
+		return
+	}
+	f.accounts[user] = a
+}
+
+// lock keeps a user from logging in because of a problem at the given place.
+func (f *passwordFile) lock(user, place string, reason error) {
+	f.accounts[user] = &account{hash: generatedHash{}, text: lockedHash}
+	f.note(fmt.Sprintf("%s: user %q is locked: %v", place, user, reason))
+}
+
+func (f *passwordFile) note(problem string) {
+	f.malformed++
+	if len(f.problems) < maxProblems {
+		f.problems = append(f.problems, problem)
+	}
+}
+
+// report returns the problems, and the number of omitted ones.
+func (f *passwordFile) report() []string {
+	if more := f.malformed - len(f.problems); more > 0 {
+		return append(f.problems, fmt.Sprintf("%d more lines are malformed", more))
+	}
+	return f.problems
 }
 
 func newAccount(text string) (*account, error) {

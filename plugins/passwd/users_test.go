@@ -103,13 +103,13 @@ func (c *countingHash) matches(password string) bool {
 	return c.hash.matches(password)
 }
 
-func TestMalformedFilesAreRejected(t *testing.T) {
+func TestMalformedLineLocksOnlyItsUser(t *testing.T) {
 	good := bcryptLine(t, "a", "x")
 	for text, want := range map[string]string{
-		"name":                 "line 1: expected NAME:HASH",
-		":$2y$10$x":            "line 1: expected NAME:HASH",
-		good + "\nb:plaintext": `line 2: user "b": unsupported hash format`,
-		good + "\n" + good:     `line 2: user "a" is defined twice`,
+		"name":                 "line 1 is ignored: expected NAME:HASH",
+		":$2y$10$x":            "line 1 is ignored: expected NAME:HASH",
+		good + "\nb:plaintext": `line 2: user "b" is locked: unsupported hash format`,
+		good + "\n" + good:     `line 2: user "a" is locked: the user is defined twice`,
 		"a:$2y$10$short":       "bcrypt hash is malformed",
 		"a:" + strings.Replace(strings.TrimPrefix(good, "a:"), "$04$", "$31$", 1):  "cost 31, above the limit of 16",
 		"a:$argon2id$v=19$m=64,t=1$c2FsdHNhbHQ$a2V5":                               "argon2id hash is malformed",
@@ -120,16 +120,40 @@ func TestMalformedFilesAreRejected(t *testing.T) {
 		"a:$7$9999999$c2FsdHNhbHQ=$a2V5":                                           "9999999 iterations, above the limit of 1048576",
 		"a:$7$101$c2FsdHNhbHQ=$a2V5":                                               "mosquitto_passwd hash is malformed",
 		"a:$6$c2FsdHNhbHQ=":                                                        "mosquitto_passwd hash is malformed",
-		"a:" + strings.Repeat("x", 2*maxLineBytes):                                 "line 1: longer than",
-		strings.Repeat("n", maxNameBytes+1) + ":x":                                 "line 1: expected NAME:HASH",
+		"a:" + strings.Repeat("x", 2*maxLineBytes):                                 `line 1: user "a" is locked: the line is longer than`,
+		"a:!" + good[2:] + "\n# " + strings.Repeat("x", 2*maxLineBytes):            `line 1: user "a" is locked`,
+		"a:":            `line 1: user "a" is locked`,
+		"a " + good[1:]: `user "a" is locked: the name ends with a space`,
+		"\xff" + good:   "line 1 is ignored",
+		strings.Repeat("n", maxNameBytes+1) + ":x": "line 1 is ignored: expected NAME:HASH",
 	} {
-		_, err := ParseUsers(strings.NewReader(text))
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("parsing %.40q returned %v, want an error containing %q", text, err, want)
+		u, err := ParseUsers(strings.NewReader(text + "\n" + bcryptLine(t, "other", "x")))
+		if err != nil {
+			t.Fatalf("parsing %.40q failed: %v", text, err)
 		}
-		if err != nil && (strings.Contains(err.Error(), "$2") || strings.Contains(err.Error(), "plaintext")) {
-			t.Errorf("the error leaks file contents: %v", err)
+		got := strings.Join(u.Problems(), "\n")
+		if len(u.Problems()) != 1 || !strings.Contains(got, want) {
+			t.Errorf("parsing %.40q found the problems %q, want one containing %q", text, got, want)
 		}
+		if strings.Contains(got, "$2") || strings.Contains(got, "plaintext") {
+			t.Errorf("the problem leaks file contents: %s", got)
+		}
+		if locked := strings.Contains(got, `user "a" is locked`); locked && (u.Verify("a", "x") || u.accounts.Get("a") == nil) {
+			t.Errorf("after parsing %.40q, the locked user can log in or does not exist", text)
+		}
+		if !u.Verify("other", "x") {
+			t.Errorf("after parsing %.40q, the user on the next line cannot log in", text)
+		}
+	}
+}
+
+func TestListOfMalformedLinesIsBounded(t *testing.T) {
+	u, err := ParseUsers(strings.NewReader(strings.Repeat("x\n", maxProblems+5)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := u.Problems(); len(got) != maxProblems+1 || got[maxProblems] != "5 more lines are malformed" {
+		t.Errorf("got %q", got)
 	}
 }
 
