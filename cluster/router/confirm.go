@@ -114,10 +114,6 @@ func (r *Router) confirmLoss(ctx context.Context, apply bool, preview string) (e
 	switch {
 	case r.isHome():
 		effects = append(effects, effectTakeBack)
-		if !asked {
-			effects = append(effects, "no other shard is available, so a queue that was created again since the loss "+
-				"may stay split; start another shard first if you can")
-		}
 		if names != nil {
 			effects = append(effects, "the other shards no longer have these queues, "+
 				"which return with their messages on shard 0: "+

@@ -51,6 +51,7 @@ func (c *conflicts) addCaller(shard int) {
 
 // checkConflicts returns an error if a confirmation would split a queue. It asks the reachable shards with another origin
 // if foreign is set, and otherwise those with this shard's origin. One is enough, because each has a copy of every queue.
+// If none responds, a conflict cannot be ruled out, which is an error too.
 func (r *Router) checkConflicts(ctx context.Context, foreign bool) error {
 	if !r.isHome() {
 		k := r.peers.leastBusy(core.HomeShard)
@@ -78,6 +79,10 @@ func (r *Router) checkConflicts(ctx context.Context, foreign bool) error {
 			return err
 		}
 		maps.Copy(found, results[i])
+	}
+	if !slices.ContainsFunc(results, func(asked map[string]queueID) bool { return asked != nil }) {
+		return fmt.Errorf("%w: no other shard responds, so the confirmation could split a queue that was created again "+
+			"since the loss; first start another shard of this cluster, empty if its data is lost too", ErrState)
 	}
 	c.mu.Lock()
 	c.queues = found
@@ -158,12 +163,13 @@ func (r *Router) borrowLink(shard int) (k *conn, release func(), err error) {
 	}, nil
 }
 
+// askForConflicts returns a nil map if the shard is down, or does not have the wanted origin.
 func (r *Router) askForConflicts(
 	ctx context.Context, shard int, foreign bool, queues []queueSummary,
 ) (map[string]queueID, error) {
 	k, release, err := r.borrowLink(shard)
 	if err != nil {
-		return nil, ctx.Err() // a shard that is down must not prevent the confirmation
+		return nil, ctx.Err() // another shard may respond instead
 	}
 	defer release()
 	if r.foreign(k.hello.Origin) != foreign {

@@ -74,6 +74,28 @@ func TestConfirmationIsRefusedWhileItWouldSplitAQueue(t *testing.T) {
 	}
 }
 
+func TestShardZeroIsNotResumedWhileNoOtherShardResponds(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.startOver(2, "ours")
+		s.declare("q", fifo(1))
+		s.startOver(1, "ours")[1]()
+		s.declare("q", fifo(0))
+		s.Start(1)
+		s.wantOnlySuspended(0)
+
+		s.Stop(1)
+		for _, apply := range []bool{false, true} {
+			_, err := s.Shard(0).Router.Confirm(s.t.Context(), 0, apply, "")
+			s.wantError(err, router.ErrState)
+		}
+		s.Start(1)
+		s.wantOnlySuspended(0)
+		s.resolveConflict("q", "")
+		s.confirm(0, 0)
+		s.wantHealthy()
+	})
+}
+
 func TestQueueCreatedAfterThePreviewPreventsTheConfirmation(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
 		s.startOver(2, "ours")

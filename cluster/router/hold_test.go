@@ -35,13 +35,11 @@ func TestOutdatedSettingsDiscardNothing(t *testing.T) {
 	for name, test := range map[string]struct {
 		shard    int
 		restored bool
-	}{"restored": {1, true}, "restored home": {0, true}, "absent": {1, false}} {
+	}{"restored": {1, true}, "absent": {1, false}} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, 2, func(s *simulation) {
 				shard, other, edits := test.shard, 1-test.shard, discardingSettings()
-				if shard != core.HomeShard {
-					delete(edits, "idle")
-				}
+				delete(edits, "idle") // only the home shard has idle expiry
 				each := func(suffix string, f func(queue string)) {
 					for name := range edits {
 						f(name + suffix)

@@ -465,8 +465,9 @@ func TestConfirmationKeepsQueuesThatTheHomeShardHasLostToo(t *testing.T) {
 		restoreHome()
 		s.Shard(0).Generation++
 		s.Start(0)
-		s.confirm(0, 0)
 		s.Start(1)
+		s.settle()
+		s.confirm(0, 0)
 		s.settle()
 		_, err := s.Shard(1).Router.Confirm(s.t.Context(), 1, true, "")
 		s.must(err)
@@ -627,7 +628,7 @@ func TestClockThatIsSetBackDoesNotHideALoss(t *testing.T) {
 
 // A backup does not know that an earlier restore of it was confirmed. The second confirmation must still be the newer one.
 func TestConfirmationOfASecondRestoreHoldsForAShardThatWasDown(t *testing.T) {
-	simulate(t, 2, func(s *simulation) {
+	simulate(t, 3, func(s *simulation) {
 		s.declare("q", standard(0))
 		s.settle()
 		s.Stop(0)
