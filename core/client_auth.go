@@ -81,12 +81,15 @@ func (c *Client) Disabled() bool {
 
 // removed reports whether the client acts for a user who no longer exists.
 func (c *Client) removed() bool {
+	p := &c.principal
+	if (access.User{Name: p.Name, Listed: p.Listed}).Retired() {
+		return true
+	}
 	if c.assumed != nil {
-		if removed, changed := c.assumed.Removed[c.principal.Name]; changed {
-			return removed && c.principal.Listed
+		if removed, changed := c.assumed.Removed[p.Name]; changed {
+			return removed && p.Listed
 		}
 	}
-	p := &c.principal
 	return p.Listed && p.Valid == nil && c.engine.users.Removed(p.Name) // a connected client has Valid instead
 }
 
@@ -384,6 +387,7 @@ func (c *Client) recordDestinations(rec, old *record.Queue) {
 			rec.Grants = append(rec.Grants, &record.Grant{To: to, By: *u})
 		}
 	}
+	c.recordAdopted(rec, old)
 }
 
 // takesOver reports whether c becomes the user of a stopped rule, which restarts it. A rule stops when the user who set it loses
@@ -646,18 +650,24 @@ func (c *Client) limitRate(n int) error {
 	return c.engine.quotas.Publish(c.principal.Name, n)
 }
 
-// User returns the identity under which the broker later acts for c. It returns nil if that needs no ACL checks: c is
-// the broker itself, or c is anonymous and there is no ACL.
+// User returns the identity under which the broker later acts for c, or nil if c is the broker itself. An anonymous client
+// has one too, because an ACL may be added later.
 func (c *Client) User() *access.User {
 	p := &c.principal
 	if p.Broker {
 		return nil
 	}
-	if p.Name == "" && c.engine.users.ACL() == nil {
-		return nil
-	}
 	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
 }
+
+// HasShare reports whether the client's user may take only a share of a limited resource. Without an ACL, anonymous clients
+// are not one user among others, and may take all of it.
+func (c *Client) HasShare() bool {
+	return !c.principal.Broker && (c.principal.Name != "" || c.acl() != nil)
+}
+
+// hasShare is [Client.HasShare] for a result of [Client.User].
+func (e *Engine) hasShare(u *access.User) bool { return u != nil && e.actAs(*u).HasShare() }
 
 // actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {

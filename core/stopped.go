@@ -27,15 +27,22 @@ type AccessChange struct {
 
 // FindStopped lists the stored subscriptions, forwarding rules and redrive policies that a change would stop, wholly or
 // for some topics, and the users whose delayed topic messages it would discard. If the change is nil, it lists the
-// subscriptions, rules and policies that are wholly stopped now. After an error, the list is incomplete.
+// subscriptions, rules and policies that are wholly stopped now, and the unattributed ones. After an error, the list is
+// incomplete.
 //
 // The home shard has all of them, so no other shard takes part. FindStopped reads the record of every queue. For a new
 // ACL, it may also read every delayed topic message, so ctx should have a deadline.
 func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect.Stopped, error) {
 	s := stoppedScan{engine: e, change: change}
 	err := e.walkRevocable(ctx, s.visitBinding, s.visitQueue)
-	if err == nil && change != nil {
+	switch {
+	case err != nil:
+	case change != nil:
 		err = s.visitDelayed(ctx)
+	case e.users.ACL() != nil:
+		var unattributed inspect.Stopped
+		unattributed, err = e.findUnattributed(ctx)
+		s.found.Unattributed = unattributed.Lines("")
 	}
 	return s.found, err
 }
@@ -107,7 +114,7 @@ func (e *Engine) walkRevocable(ctx context.Context, visitBinding func(*binding),
 		visitBinding(b)
 	}
 	err := record.WalkQueues(e.store, func(qid QID) error {
-		if rec := record.ReadIfGranted(e.store, qid); rec != nil {
+		if rec := record.ReadIfGranted(e.store, qid, false); rec != nil {
 			visitQueue(rec)
 		}
 		return interrupted()
@@ -161,16 +168,20 @@ func (s *stoppedScan) visitQueue(rec *record.Queue) {
 		if !s.denies(g.By, func(c *Client) error { return c.checkForward(rec.Name, g.To) }) {
 			continue
 		}
-		rule := "forwarding rule"
-		kind := "queue"
-		if g.To.Filter != "" {
-			kind = "topic"
-		} else if g.To.Queue == settings.DeadLetterName(rec.Config.Redelivery.DeadLetterQueue, rec.Name) {
-			rule = "redrive policy"
-		}
-		s.found.Add(fmt.Sprintf("the %s from queue %.200q to %s %.200q (user %.100q)",
-			rule, rec.Name, kind, cmp.Or(g.To.Filter, g.To.Queue), g.By.Name))
+		s.found.Add(fmt.Sprintf("%s (user %.100q)", describeRule(rec, g.To), g.By.Name))
 	}
+}
+
+// describeRule names the forwarding rule or redrive policy that leads from a queue to a destination.
+func describeRule(rec *record.Queue, to settings.Destination) string {
+	rule := "forwarding rule"
+	kind := "queue"
+	if to.Filter != "" {
+		kind = "topic"
+	} else if to.Queue == settings.DeadLetterName(rec.Config.Redelivery.DeadLetterQueue, rec.Name) {
+		rule = "redrive policy"
+	}
+	return fmt.Sprintf("the %s from queue %.200q to %s %.200q", rule, rec.Name, kind, cmp.Or(to.Filter, to.Queue))
 }
 
 // visitDelayed adds an entry for each user who would lose a delayed topic message. A disabled user loses none.
@@ -275,7 +286,8 @@ func (e *Engine) LogStopped() {
 func (c *stoppedCache) get(version *aclVersion) (list inspect.Stopped, current bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	expired := c.list.Total > 0 && time.Now().After(c.expires)
+	hasEntries := c.list.Total > 0 || len(c.list.Unattributed) > 0
+	expired := hasEntries && time.Now().After(c.expires)
 	return c.list, c.version == version && !expired
 }
 

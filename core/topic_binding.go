@@ -32,7 +32,6 @@ const (
 // its bindings match. Bindings survive a purge and are deleted with the queue.
 //
 // If a client created the binding, the queue gets messages only from topics that the current ACL lets that client read.
-// The exception is a binding that an anonymous client created while there was no ACL: it counts as the operator's.
 type Binding struct {
 	// Filter is a topic filter; package match describes the syntax.
 	Filter  string

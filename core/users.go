@@ -14,9 +14,9 @@ type Users interface {
 	Quotas() *quota.Policy
 	// Authenticates reports whether clients can log in as users. Only the ACL can then authorize one as a bridge.
 	Authenticates() bool
-	// Listed reports whether a directory of users, such as a password file, has the name; see Principal.Listed.
+	// Listed reports whether the name has a password or an access key; see Principal.Listed.
 	Listed(name string) bool
-	// Removed reports whether a user who was once listed no longer exists, not even as the owner of another credential.
+	// Removed reports whether a user who was once listed no longer exists.
 	// The broker then stops acting for the user, as it does for bindings and delayed messages.
 	Removed(name string) bool
 	// Disabled reports whether an operator has disabled a user. The broker then stops acting for the user, but keeps

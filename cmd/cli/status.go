@@ -45,6 +45,7 @@ type brokerStatus struct {
 	Attention     []adminapi.Attention `json:"attention"`
 	MoreAttention bool                 `json:"more_attention,omitzero"`
 	Stopped       []string             `json:"stopped,omitempty"` // see adminapi.Overview
+	Unattributed  []string             `json:"unattributed,omitempty"`
 }
 
 // statusTotals holds the counts of all shards.
@@ -202,6 +203,7 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	s.Attention = o.Attention
 	s.MoreAttention = o.MoreAttention
 	s.Stopped = o.Stopped
+	s.Unattributed = o.Unattributed
 	for _, q := range o.DeadLetters {
 		s.Totals.DeadLetters += q.Stats.Messages
 	}
@@ -276,6 +278,11 @@ func (s *brokerStatus) table() (t table) {
 	addFirst(&t, "stopped", s.Stopped)
 	if len(s.Stopped) > 0 {
 		t.add("", "their users are disabled, removed or lack a permission; restore the access, or delete them")
+	}
+	addFirst(&t, "no owner", s.Unattributed)
+	if len(s.Unattributed) > 0 {
+		t.add("", "an anonymous client may have made these, and the ACL does not stop them; "+
+			"adopt or delete them (docs/deploy/permissions.md)")
 	}
 	for _, q := range s.Attention {
 		t.add("needs attention", q.Name+": "+q.Text)

@@ -110,6 +110,12 @@ func RuleName(line string) match.Name {
 	return match.Name{Text: u.pattern, Topic: !u.queue}
 }
 
+// Denies reports whether a line of an ACL file is a deny rule.
+func Denies(line string) bool {
+	u, err := parseRule(cutLine(line))
+	return err == nil && u.deny
+}
+
 func checkMember(name string) error {
 	if name == "" || strings.ContainsAny(name, " \t\n") {
 		return errors.New("a member line must name one user, without spaces")

@@ -3,6 +3,7 @@ package access
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/core/change"
 )
@@ -20,6 +21,16 @@ type User struct {
 func (u User) Equal(o User) bool {
 	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
 }
+
+// retiredPrefix starts the name of a retired user. A name in a password file cannot have a colon.
+const retiredPrefix = "removed:"
+
+// Retire returns the user who replaces u in what u has set up, once an operator has removed u. It has no permissions, and a
+// new user with u's name is a different user.
+func (u User) Retire() User { return User{Name: retiredPrefix + u.Name, Listed: true} }
+
+// Retired reports whether u is a result of [User.Retire].
+func (u User) Retired() bool { return u.Listed && strings.HasPrefix(u.Name, retiredPrefix) }
 
 // flagListed is a flag of an encoded User.
 const flagListed = 1

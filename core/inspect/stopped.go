@@ -12,6 +12,9 @@ const MaxStopped = 20
 type Stopped struct {
 	First []string // descriptions, in sorted order
 	Total int
+	// Unattributed describes those that keep running because their author is unknown, although an anonymous client may
+	// have made them, and the ACL no longer allows that.
+	Unattributed []string
 }
 
 // Add counts an entry, and keeps its description if it is among the first.

@@ -47,7 +47,9 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 		})
 	}
 	out.Attention = a.attention(&old)
-	out.Stopped = a.engine.Stopped().Lines("")
+	stopped := a.engine.Stopped()
+	out.Stopped = stopped.Lines("")
+	out.Unattributed = stopped.Unattributed
 	if isRepeated(r) {
 		return out, nil // the asking shard needs only the totals and the rankings
 	}
@@ -56,6 +58,7 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	for _, other := range others {
 		out.Attention = append(out.Attention, other.Attention...)
 		out.Stopped = append(out.Stopped, other.Stopped...)
+		out.Unattributed = append(out.Unattributed, other.Unattributed...)
 	}
 	names := mergeOverviews(&out, others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {

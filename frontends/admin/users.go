@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -151,68 +150,6 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, req adminapi.Use
 	out.Password = generated
 	return out, err
 }
-
-// deleteUser also removes the user's role and access keys, so that a later user of the same name does not inherit them.
-// The permissions remain, because they can include deny rules for a token or certificate with that name.
-func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applied, error) {
-	u := d.user(r.PathValue("name"))
-	ops := []definitions.Op{removal(r, definitions.KindUser)}
-	keys := d.keysOf(u.Name)
-	ops[0].MustExist = len(keys) == 0
-	for _, id := range keys {
-		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
-	}
-	role := definitions.Remove(definitions.KindRole, u.Name)
-	_, roleErr := d.store.Plan(role) // a standalone broker cannot remove a role from its file
-	if roleErr == nil {
-		ops = append(ops, role)
-	}
-	// Removing the credentials stops only the subscriptions and rules that were set up while the user had a password.
-	disables := !u.Disabled
-	if disables && u.HasPassword {
-		var effects []string
-		effects, disables = d.removalEffects(r.Context(), u.Name, ops)
-		d.enforcer = knownEffects{d.enforcer, effects}
-	}
-	if disables {
-		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
-	}
-	out, err := d.change(a, r, ops...)
-	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
-		return adminapi.Applied{}, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'",
-			err)
-	}
-	if disables {
-		out.Warnings = append(out.Warnings,
-			"this name is now disabled, which stops its subscriptions and rules; 'broker user enable' resumes them")
-	}
-	if roleErr != nil {
-		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")
-	}
-	if d.has(definitions.KindPermission, "user:"+u.Name) {
-		out.Warnings = append(out.Warnings, "this name keeps its permissions; see 'broker acl rm'")
-	}
-	return out, err
-}
-
-// removalEffects calls Enforcer.RemovalEffects. Even a confirmed removal waits for it, to avoid disabling the name.
-func (d definitionsAPI) removalEffects(ctx context.Context, user string, removals []definitions.Op) ([]string, bool) {
-	var changes []definitions.Entry
-	for _, op := range removals {
-		changes = append(changes, definitions.Entry{Key: op.Key})
-	}
-	ctx, cancel := context.WithTimeout(ctx, effectsWait)
-	defer cancel()
-	return d.enforcer.RemovalEffects(ctx, user, changes)
-}
-
-// knownEffects is the Enforcer for a request whose effects have been found already, which takes a scan of all queues.
-type knownEffects struct {
-	Enforcer
-	effects []string
-}
-
-func (k knownEffects) Effects(context.Context, []definitions.Entry) []string { return k.effects }
 
 func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Applied, error) {
 	name := r.PathValue("name")

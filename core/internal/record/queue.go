@@ -33,9 +33,15 @@ type Queue struct {
 	Creator *string               `json:"creator,omitzero"` // see core.Queue
 	// Grants lists the destinations in Config that a client chose. It is never modified.
 	Grants []*Grant `json:"grants,omitzero"`
+	// Adopted lists the destinations that an operator chose for a queue that an anonymous client created. Such a queue's
+	// destination with neither a grant nor this mark has an unknown author. It is never modified.
+	Adopted []settings.Destination `json:"adopted,omitzero"`
 	// UsedUntil is a time at or after the queue's last use. Idle expiry counts the idle period from this time. It is 0
 	// if no idle period has started.
 	UsedUntil int64 `json:"used_until,omitzero"`
+	// LastDeadLetterQueue is the dead-letter queue that a policy has last supplied to a queue with a MaxReceives of its
+	// own. The queue keeps it if the policy ends, even while the broker is stopped.
+	LastDeadLetterQueue string `json:"last_dead_letter_queue,omitzero"`
 	// Placement is nil if the queue is only on the home shard. It is never modified.
 	Placement *settings.Placement `json:"placement,omitzero"`
 	HomeID    change.QID          `json:"home_id,omitzero"` // in a copy from another shard, the queue's UID; see core.CatalogEntry
@@ -65,11 +71,16 @@ func (r *Queue) GrantFor(to settings.Destination) *Grant {
 	return nil
 }
 
+// Anonymous reports whether an anonymous client created the queue.
+func (r *Queue) Anonymous() bool { return r.Creator != nil && *r.Creator == "" }
+
 // ReadIfGranted returns a queue's record if it is readable and may have grants, and otherwise nil. It saves decoding the
-// records of the many queues that have none.
-func ReadIfGranted(store change.Index, qid change.QID) *Queue {
+// other records. With orAnonymous, it also returns the record of a queue that an anonymous client created.
+func ReadIfGranted(store change.Index, qid change.QID, orAnonymous bool) *Queue {
 	b, err := store.QueueRecord(qid)
-	if err != nil || !bytes.Contains(b, []byte(`"grants"`)) {
+	anonymous := orAnonymous && bytes.Contains(b, []byte(`"creator":""`))
+	wanted := anonymous || bytes.Contains(b, []byte(`"grants"`))
+	if err != nil || !wanted {
 		return nil
 	}
 	rec, _ := DecodeQueue(b)
