@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,8 +37,8 @@ func newCertRenewCommand(std streams) *cobra.Command {
 		Use:   "renew [DIR]",
 		Short: "Renew the certificate from 'broker init', or add a host name to it",
 		Long: "Replaces server.pem in DIR, by default ./" + defaultInitDir + ", and in the node directories in DIR. The CA,\n" +
-			"the private key and the existing names stay the same, so clients need no changes.\n" +
-			"Running brokers load the new file by themselves.",
+			"the private keys and the existing names stay the same, so clients need no changes. --host does not apply\n" +
+			"to the witness, which has its own certificate. Running nodes load the new file by themselves.",
 		Example: "  broker cert renew /etc/leasemq\n  broker cert renew --host mq.example.com",
 		Args:    cobra.MaximumNArgs(1),
 	}
@@ -51,69 +52,69 @@ func newCertRenewCommand(std streams) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		cert, err := renewCertificate(dir, cmp.Or(*caKey, filepath.Join(dir, caKeyFile)), *hosts)
+		renewed, err := renewCertificates(dir, cmp.Or(*caKey, filepath.Join(dir, caKeyFile)), *hosts)
 		if err != nil {
 			return err
 		}
-		paths, err := findCertificateCopies(dir, cert)
-		if err != nil {
-			return err
-		}
-		for _, path := range paths {
+		for _, path := range slices.Sorted(maps.Keys(renewed)) {
 			err := atomicfile.Edit(cmd.Context(), path, func([]byte) ([]byte, error) {
-				return []byte(encodeCertificate(cert)), nil
+				return []byte(encodeCertificate(renewed[path])), nil
 			})
 			if err != nil {
 				return fmt.Errorf("replace %s: %w", path, err)
 			}
 			printEscaped(std.out, "Renewed %s\n", path)
 		}
+		cert := renewed[filepath.Join(dir, serverFile)]
 		_, err = fmt.Fprintf(std.out, "The certificate is valid until %s for: %s\n"+
-			"If nodes run from other directories or machines, copy %s to each. No restart is needed.\n",
+			"If nodes run from other directories or machines, copy each node's own %s to it. No restart is needed.\n",
 			cert.NotAfter.Format(time.DateOnly), strings.Join(hostsOf(cert), ", "), serverFile)
 		return err
 	})
 	return cmd
 }
 
-// renewCertificate returns the successor of the certificate in dir. It keeps the key, so that a renewal replaces a
-// single file, which is not secret.
-func renewCertificate(dir, caKeyPath string, extraHosts []string) (*x509.Certificate, error) {
-	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, caFile), caKeyPath)
+// renewCertificates returns, by path, the successors of the certificates that the CA has issued in dir and its
+// subdirectories. They keep their keys, so that a renewal replaces a single file per node, which is not secret.
+func renewCertificates(dir, caKeyPath string, extraHosts []string) (map[string]*x509.Certificate, error) {
+	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, caFile), caKeyPath)
 	if err != nil {
 		return nil, fmt.Errorf("load the CA: %w; name the directory that you gave to 'broker init', or use --ca-key",
 			err)
 	}
+	ca := certificateAuthority{pair.Leaf, pair.PrivateKey}
 	path := filepath.Join(dir, serverFile)
 	old, err := readCertificate(path)
 	if err != nil {
 		return nil, err
 	}
-	if old.CheckSignatureFrom(ca.Leaf) != nil {
+	if old.CheckSignatureFrom(ca.cert) != nil {
 		return nil, failf(exitConflict, "%s was not issued by %s; renew it with its own CA", path, caFile)
 	}
-	return certificateAuthority{ca.Leaf, ca.PrivateKey}.issue(appendHosts(hostsOf(old), extraHosts...), old.PublicKey)
-}
-
-// findCertificateCopies returns the server certificates in dir and its subdirectories that have the key and issuer of cert.
-func findCertificateCopies(dir string, cert *x509.Certificate) ([]string, error) {
+	brokers, err := ca.issue(appendHosts(hostsOf(old), extraHosts...), old.PublicKey)
+	if err != nil {
+		return nil, err
+	}
+	renewed := map[string]*x509.Certificate{path: brokers}
 	nested, err := fs.Glob(os.DirFS(dir), "*/"+serverFile)
 	if err != nil {
 		return nil, err
 	}
-	paths := []string{filepath.Join(dir, serverFile)}
 	for _, name := range nested {
 		path := filepath.Join(dir, name)
-		old, err := readCertificate(path)
-		if err != nil {
+		switch old, err := readCertificate(path); {
+		case err != nil:
 			return nil, err
-		}
-		sameKey := bytes.Equal(old.RawSubjectPublicKeyInfo, cert.RawSubjectPublicKeyInfo)
-		if sameKey && bytes.Equal(old.RawIssuer, cert.RawIssuer) {
-			paths = append(paths, path)
+		case old.CheckSignatureFrom(ca.cert) != nil: // belongs to another installation
+		case bytes.Equal(old.RawSubjectPublicKeyInfo, brokers.RawSubjectPublicKeyInfo):
+			renewed[path] = brokers
+		default: // a witness, which must not get the names of the brokers
+			if renewed[path], err = ca.issue(hostsOf(old), old.PublicKey); err != nil {
+				return nil, err
+			}
 		}
 	}
-	return paths, nil
+	return renewed, nil
 }
 
 func readCertificate(path string) (*x509.Certificate, error) {

@@ -172,13 +172,17 @@ func (a *activeMQConversion) convert(file string) (*activemq.Result, error) {
 	if err != nil || !result.NeedsCertificate {
 		return result, err
 	}
-	certs, err := generateCertificates([]string{"localhost", "127.0.0.1"})
+	ca, root, err := generateCA()
 	if err != nil {
-		return nil, fmt.Errorf("generate the TLS certificate: %w", err)
+		return nil, fmt.Errorf("generate the CA: %w", err)
 	}
-	result.Files[caFile] = certs.ca
-	result.Files[activemq.CertificateFile] = certs.server
-	result.Files[activemq.KeyFile] = certs.serverKey
+	server, err := ca.generateServer([]string{"localhost", "127.0.0.1"})
+	if err != nil {
+		return nil, err
+	}
+	result.Files[caFile] = root.cert
+	result.Files[activemq.CertificateFile] = server.cert
+	result.Files[activemq.KeyFile] = server.key
 	return result, nil
 }
 

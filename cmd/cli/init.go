@@ -124,9 +124,13 @@ func generateSetup(
 		return nil, "", errors.New("this binary was built without the passwd plugin, " +
 			"which the generated configuration needs")
 	}
-	certs, err := generateCertificates(hosts)
+	ca, root, err := generateCA()
 	if err != nil {
-		return nil, "", fmt.Errorf("generate the TLS certificate: %w", err)
+		return nil, "", fmt.Errorf("generate the CA: %w", err)
+	}
+	brokers, err := ca.generateServer(hosts)
+	if err != nil {
+		return nil, "", err
 	}
 	passwords := map[string]string{}
 	users := ""
@@ -157,7 +161,7 @@ func generateSetup(
 		instructions = values.clusterInstructions()
 	}
 	files = map[string]string{
-		caFile: certs.ca, caKeyFile: certs.caKey, serverFile: certs.server,
+		caFile: root.cert, caKeyFile: root.key, serverFile: brokers.cert,
 		"admin.env": values.adminEnv(nodes[0]), "app.env": values.appEnv(),
 	}
 	clusterSecret := rand.Text() + rand.Text()
@@ -168,9 +172,16 @@ func generateSetup(
 			add("cluster-secret", clusterSecret+"\n")
 			add("admin-token", values.AdminToken+"\n")
 		}
-		add(caFile, certs.ca)
-		add(serverFile, certs.server)
-		add("server-key.pem", certs.serverKey)
+		server := brokers
+		if n.Witness {
+			// A witness often runs in a less trusted place, and must not be able to pose as a broker to clients.
+			if server, err = ca.generateServer([]string{n.Host}); err != nil {
+				return nil, "", err
+			}
+		}
+		add(caFile, root.cert)
+		add(serverFile, server.cert)
+		add("server-key.pem", server.key)
 		if n.Witness {
 			continue
 		}

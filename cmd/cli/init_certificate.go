@@ -50,7 +50,7 @@ func checkHosts(flag string, hosts []string) error {
 	return nil
 }
 
-// certificateHosts appends the names and addresses of all nodes to hosts. A cluster has one certificate, because a
+// certificateHosts appends the names and addresses of all nodes to hosts. The brokers share one certificate, because a
 // client that connects to a standby completes its handshake with the primary. Lookup failures are ignored.
 func certificateHosts(hosts []string, nodes []initNode) []string {
 	for _, n := range nodes {
@@ -79,37 +79,37 @@ func appendHosts(list []string, hosts ...string) []string {
 	return list
 }
 
-// initCertificates holds a CA and a server certificate with their keys, in PEM format.
-type initCertificates struct{ ca, caKey, server, serverKey string }
+// keyPair holds a certificate and its private key, in PEM format.
+type keyPair struct{ cert, key string }
 
-func generateCertificates(hosts []string) (initCertificates, error) {
-	caKey, caKeyPEM, err := generateKey()
+func generateCA() (certificateAuthority, keyPair, error) {
+	key, keyPEM, err := generateKey()
 	if err != nil {
-		return initCertificates{}, err
+		return certificateAuthority{}, keyPair{}, err
 	}
 	start := time.Now().Add(-certificateBackdating)
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "LeaseMQ CA " + rand.Text()[:8]}, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
 		NotBefore: start, NotAfter: start.Add(caLifetime), BasicConstraintsValid: true,
 	}
-	ca, err := certificateAuthority{template, caKey}.sign(template, caKey.Public())
+	cert, err := certificateAuthority{template, key}.sign(template, key.Public())
 	if err != nil {
-		return initCertificates{}, err
+		return certificateAuthority{}, keyPair{}, err
 	}
+	return certificateAuthority{cert, key}, keyPair{encodeCertificate(cert), keyPEM}, nil
+}
+
+// generateServer returns a new key, and its certificate for the hosts.
+func (ca certificateAuthority) generateServer(hosts []string) (keyPair, error) {
 	key, keyPEM, err := generateKey()
 	if err != nil {
-		return initCertificates{}, err
+		return keyPair{}, err
 	}
-	server, err := certificateAuthority{ca, caKey}.issue(hosts, key.Public())
+	cert, err := ca.issue(hosts, key.Public())
 	if err != nil {
-		return initCertificates{}, err
+		return keyPair{}, fmt.Errorf("generate the TLS certificate: %w", err)
 	}
-	return initCertificates{
-		ca:        encodeCertificate(ca),
-		caKey:     caKeyPEM,
-		server:    encodeCertificate(server),
-		serverKey: keyPEM,
-	}, nil
+	return keyPair{encodeCertificate(cert), keyPEM}, nil
 }
 
 // generateKey returns a new private key and its PEM encoding.
