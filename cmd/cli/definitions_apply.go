@@ -31,7 +31,8 @@ func newDefinitionsApplyCommand(std streams, c *client, settings *settingFlags) 
 		Short: "Give a cluster the users, keys, roles, permissions, quotas and policies of a configuration",
 		Long: "Reads a broker's configuration and its files on this machine, shows the differences, asks, and replaces\n" +
 			"the entries that came from files, including removals. It keeps an entry that was changed or removed through\n" +
-			"the API, and then exits with status 6. It enables no disabled user. Repeating it is safe.",
+			"the API, and then exits with status 6. It enables no disabled user. Repeating it is safe. Declared queues,\n" +
+			"bindings and SNS topics are applied by 'broker reload' on the primary instead.",
 		Example: "  broker definitions apply -c broker.yaml",
 		Args:    cobra.NoArgs,
 	}
@@ -81,6 +82,12 @@ func (a *applyCommand) readFiles(cmd *cobra.Command) (files []adminapi.AppliedFi
 	}
 	if len(files) == 0 && a.settings.file == "" && !loaded.Config.Clustered() {
 		return nil, failf(exitUsage, "no configuration to apply; pass a broker's configuration file with --config")
+	}
+	for _, key := range []string{"queues", "topics.bindings", "sns.topics"} {
+		if strings.HasPrefix(loaded.Origin(key), "file ") {
+			warn(a.std.err, "this command does not apply the file's "+key+
+				"; give every broker the file, and run 'broker reload' on each")
+		}
 	}
 	return files, nil
 }

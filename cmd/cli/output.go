@@ -121,6 +121,9 @@ type table struct {
 
 func (t *table) add(row ...string) { t.rows = append(t.rows, row) }
 
+// maxAlignedCell is the width above which a cell ends the alignment of its row. Every other row would be padded to it.
+const maxAlignedCell = 300
+
 func (t table) write(w io.Writer) error {
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	if t.header != nil {
@@ -130,6 +133,9 @@ func (t table) write(w io.Writer) error {
 		cells := make([]string, len(row))
 		for i, cell := range row {
 			cells[i] = printable.Escape(cell, "")
+		}
+		if i := slices.IndexFunc(cells, func(cell string) bool { return len(cell) > maxAlignedCell }); i >= 0 {
+			cells = append(cells[:i], strings.Join(cells[i:], "  "))
 		}
 		fmt.Fprintln(tw, strings.Join(cells, "\t"))
 	}
