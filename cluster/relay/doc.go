@@ -10,7 +10,8 @@
 // "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend. The exceptions are the
 // TLS records that start with the value of the optional TLV 0xE1. They report the client's room for output; see room.go.
 //
-// Each standby also keeps one idle connection with the listener name "_watch"; see [Forwarder.Watch].
+// Each standby also keeps one connection with the listener name "_watch", on which it probes the primary; see
+// [Forwarder.Watch].
 //
 // # Invariants
 //
@@ -21,7 +22,7 @@
 //   - Only the primary has listeners for relayed connections. Any other node closes a relayed connection, so
 //     nothing is relayed twice.
 //   - Connections are closed when [Forwarder.SetPrimary] changes the primary or the epoch, or when
-//     [Forwarder.Watch] finds the primary unreachable.
+//     [Forwarder.Watch] finds the primary unreachable. The primary closes its ends when the standby's probes stop.
 //   - Each direction holds at most one buffer, so backpressure reaches the sender.
 //   - Half-closes are propagated. If the client half-closes, the primary may keep writing indefinitely. If the
 //     primary half-closes, the client has a limited time to finish writing.

@@ -66,6 +66,8 @@ type ForwarderOptions struct {
 	StallTimeout time.Duration
 	Memory       *budget.Pool // charged for each client connection; may be nil
 	Logger       *slog.Logger // defaults to slog.Default()
+
+	probeInterval time.Duration // tests shorten it
 }
 
 // Forwarder runs on a standby and proxies client connections to the primary.
@@ -112,6 +114,7 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
+	o.probeInterval = cmp.Or(o.probeInterval, probeInterval)
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}

@@ -40,6 +40,8 @@ type ReceiverOptions struct {
 	// to accept it, and this wait has a separate timeout of the same length. The default is DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
 	Logger           *slog.Logger // defaults to slog.Default()
+
+	probeInterval time.Duration // tests shorten it
 }
 
 // Receiver runs on the primary and passes relayed connections to the frontends.
@@ -54,7 +56,8 @@ type Receiver struct {
 
 	mu        sync.Mutex
 	listeners map[string]*listener
-	sockets   map[*socket]struct{}
+	sockets   map[*socket]string // the name of the node at the other end; empty during the handshake
+	watches   map[string]*socket // each node's latest watch connection
 }
 
 // NewReceiver validates o and returns a Receiver without listeners.
@@ -68,13 +71,14 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	o.Pending = cmp.Or(o.Pending, connlimit.OpenFiles()/4)
 	o.Handshakes = cmp.Or(o.Handshakes, DefaultHandshakes)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
+	o.probeInterval = cmp.Or(o.probeInterval, probeInterval)
 	if o.Pending < 0 || o.Handshakes < 0 || o.HandshakeTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	r := &Receiver{
 		o: o, tls: config, log: o.Logger, warn: loglimit.Limiter{Interval: warnInterval},
 		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Pending},
-		listeners: make(map[string]*listener), sockets: make(map[*socket]struct{}),
+		listeners: make(map[string]*listener), sockets: make(map[*socket]string), watches: make(map[string]*socket),
 	}
 	if r.log == nil {
 		r.log = slog.Default()
@@ -118,17 +122,13 @@ func (r *Receiver) serveConn(ctx context.Context, c net.Conn) {
 		return
 	}
 	r.mu.Lock()
-	r.sockets[s] = struct{}{}
+	r.sockets[s] = ""
 	r.mu.Unlock()
 
 	link, h, err := r.handshake(ctx, s)
 	if err == nil && h.listener == watchListener {
 		r.handshakes.Release(&slot)
-		// This is a standby's connection for detecting crashes, not a relayed client. Remove it from the tracked
-		// client sockets.
-		r.untrack(s)
-		serveWatch(ctx, link)
-		_ = s.Close()
+		r.watch(ctx, s, link)
 		return
 	}
 	if err == nil {
@@ -148,6 +148,34 @@ func (r *Receiver) serveConn(ctx context.Context, c net.Conn) {
 	} else if ctx.Err() == nil && r.warn.Allow() {
 		r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 	}
+}
+
+// watch serves a standby's watch connection. If the standby becomes unreachable, watch closes the connections that it
+// relays, so that their clients can get their unacknowledged messages through another node.
+func (r *Receiver) watch(ctx context.Context, s *socket, link *tls.Conn) {
+	defer s.Close()
+	r.untrack(s) // CloseConns must leave time for watchGoodbye
+	node := peerName(link)
+	r.mu.Lock()
+	r.watches[node] = s
+	r.mu.Unlock()
+
+	unreachable := serveWatch(ctx, link, r.o.probeInterval)
+
+	r.mu.Lock()
+	latest := r.watches[node] == s
+	if latest {
+		delete(r.watches, node)
+	}
+	r.mu.Unlock()
+	if unreachable && latest {
+		r.log.Warn("cannot reach a node, closing the connections that it relays", "peer", node)
+		r.closeConns(func(from string) bool { return from == node })
+	}
+}
+
+func peerName(link *tls.Conn) string {
+	return link.ConnectionState().PeerCertificates[0].Subject.CommonName
 }
 
 func (r *Receiver) untrack(s *socket) {
@@ -183,6 +211,9 @@ func (r *Receiver) handshake(ctx context.Context, s *socket) (*tls.Conn, header,
 func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h header) error {
 	r.mu.Lock()
 	l := r.listeners[h.listener]
+	if _, open := r.sockets[s]; open {
+		r.sockets[s] = peerName(link)
+	}
 	r.mu.Unlock()
 	if l == nil {
 		return fmt.Errorf("no listener %q: %w", h.listener, errNotListening)
@@ -200,11 +231,16 @@ func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h he
 }
 
 // CloseConns closes the sockets of all relayed connections immediately.
-func (r *Receiver) CloseConns() {
+func (r *Receiver) CloseConns() { r.closeConns(func(string) bool { return true }) }
+
+// closeConns closes the sockets of the connections from the nodes that match.
+func (r *Receiver) closeConns(matches func(node string) bool) {
 	r.mu.Lock()
 	sockets := make([]*socket, 0, len(r.sockets))
-	for s := range r.sockets {
-		sockets = append(sockets, s)
+	for s, node := range r.sockets {
+		if matches(node) {
+			sockets = append(sockets, s)
+		}
 	}
 	r.mu.Unlock()
 	for _, s := range sockets {

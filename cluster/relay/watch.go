@@ -1,8 +1,10 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
 	"net/netip"
@@ -14,13 +16,16 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// watchListener is the listener name that identifies a watch connection. A standby keeps this idle connection open to
+// watchListener is the listener name that identifies a watch connection. A standby keeps this connection open to
 // notice when the primary crashes or becomes unreachable.
 const watchListener = "_watch"
 
-// The primary writes only these two bytes to a watch connection.
+// The bytes on a watch connection.
 const (
-	watchHello   = 'H' // the connection is accepted
+	// watchHello accepts the connection. A primary of release 0.1 sends another byte, and would take a probe for the end of
+	// the connection. The standby then relies on TCP keepalives.
+	watchHello   = 'E'
+	watchProbe   = 'P' // sent by the standby, and returned by the primary
 	watchGoodbye = 'G' // the primary is closing the connection on purpose
 )
 
@@ -31,15 +36,17 @@ const (
 // restarted and be listening on the port again, without being the primary.
 const redialTimeout = 200 * time.Millisecond
 
-// watchProbes is how many TCP keepalive probes, one per second, may go unanswered before the primary counts as
-// unreachable. The primary's kernel answers them even if the broker is overloaded. So does a TCP proxy between the
-// nodes, which hides a failure behind it.
-const watchProbes = 10
+// A node counts as unreachable after watchProbes intervals of silence. TCP keepalives would not do, because a proxy between
+// the nodes answers them itself.
+const (
+	probeInterval = time.Second
+	watchProbes   = 10
+)
 
 // Watch detects crashes of the primary until ctx ends. The self argument is this node's name; Watch does nothing while
 // this node is the primary.
 //
-// Watch keeps an idle connection to the primary and reports through the suspect callback:
+// Watch keeps a connection to the primary and reports through the suspect callback:
 //   - suspect(epoch): the primary of that epoch closed the connection without notice and did not accept a new one.
 //   - suspect(0): a primary has accepted a connection, which clears any suspicion.
 //
@@ -62,20 +69,20 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 // at least once. Without this rule, a firewall that rejects relay connections would make every primary look crashed,
 // and cause one failover after another. If the primary becomes unreachable, watchTerm ends the term.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
+	connectedAt := time.Now()
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		began := time.Now()
 		link, err := f.dialWatch(ctx, e, f.o.HandshakeTimeout)
 		timeout := max(redialTimeout, 2*time.Since(began)) // a distant primary needs longer
 		for err == nil {
 			suspect(0)
-			err = awaitByte(ctx, link)
-			_ = link.NetConn().Close()
+			err = link.awaitGoodbye(ctx, f.o.probeInterval)
+			connectedAt = time.Now()
 			if err == nil || ctx.Err() != nil {
 				break // the primary has sent watchGoodbye, or the term has ended
 			}
 			if isUnreachable(err) {
-				f.log.Warn("cannot reach the primary, closing relayed connections", "primary", e.primary.Node, "error", err)
-				f.restartTerm(e)
+				f.abandonTerm(e, err)
 				return
 			}
 			// Pause before redialing. A dying process closes its sockets one by one, so its listener may still be open.
@@ -89,11 +96,30 @@ func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch u
 		if !wait.For(ctx.Done(), pause) {
 			return
 		}
+		// A proxy may have closed the watch connection, and left those of the clients hanging.
+		if err != nil && time.Since(connectedAt) > watchProbes*f.o.probeInterval {
+			f.abandonTerm(e, err)
+			return
+		}
 	}
 }
 
+// abandonTerm closes the relayed connections of term e, whose primary is unreachable.
+func (f *Forwarder) abandonTerm(e *term, cause error) {
+	if f.open.Load() > 0 {
+		f.log.Warn("cannot reach the primary, closing relayed connections", "primary", e.primary.Node, "error", cause)
+	}
+	f.restartTerm(e)
+}
+
+// watchLink is the standby's end of a watch connection.
+type watchLink struct {
+	*tls.Conn
+	echoes bool // the primary returns each watchProbe
+}
+
 // dialWatch opens a watch connection and waits for the primary to accept it.
-func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duration) (*tls.Conn, error) {
+func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duration) (*watchLink, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	proxyHeader, err := localHeader(watchListener)
@@ -104,37 +130,77 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 	if err != nil {
 		return nil, err
 	}
-	if err := awaitByte(ctx, link); err != nil {
+	stop := context.AfterFunc(ctx, func() { _ = link.NetConn().Close() })
+	hello, err := readByte(link)
+	if !stop() || err != nil {
 		_ = link.NetConn().Close()
-		return nil, err
+		return nil, cmp.Or(ctx.Err(), err)
 	}
-	if tcp, ok := link.NetConn().(*net.TCPConn); ok {
+	if tcp, ok := link.NetConn().(*net.TCPConn); ok && hello != watchHello {
 		// If the system rejects these values, its defaults only make the detection slower.
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{
-			Enable: true, Idle: time.Second, Interval: time.Second, Count: watchProbes,
+			Enable: true, Idle: probeInterval, Interval: probeInterval, Count: watchProbes,
 		})
 	}
-	return link, nil
+	return &watchLink{link, hello == watchHello}, nil
 }
 
-// isUnreachable reports whether a read failed because TCP keepalive probes went unanswered, which indicates a network
-// failure rather than a crash. The error is a timeout, unless a router has reported that it has no route.
+// awaitGoodbye probes the primary until it sends watchGoodbye, the connection fails or ctx ends. It then closes the connection.
+func (l *watchLink) awaitGoodbye(ctx context.Context, interval time.Duration) error {
+	defer l.NetConn().Close()
+	defer context.AfterFunc(ctx, func() { _ = l.NetConn().Close() })()
+	if !l.echoes {
+		_, err := readByte(l)
+		return err
+	}
+	probe := func() { _, _ = l.Write([]byte{watchProbe}) } // if this fails, so does the next read
+	probe()
+	for {
+		if b, err := awaitByte(l, interval, probe); err != nil || b == watchGoodbye {
+			return err
+		}
+	}
+}
+
+// isUnreachable reports whether a read failed because probes went unanswered, which indicates a network failure rather
+// than a crash. The error is a timeout, unless a router has reported that it has no route.
 func isUnreachable(err error) bool {
 	return os.IsTimeout(err) || errmatch.Any(err, syscall.EHOSTUNREACH, syscall.ENETUNREACH)
 }
 
-// awaitByte reads and discards one byte. It returns a timeout error if ctx ends first.
-func awaitByte(ctx context.Context, c net.Conn) error {
-	defer context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Now()) })()
-	_, err := io.ReadFull(c, make([]byte, 1))
-	return err
+func readByte(r io.Reader) (byte, error) {
+	var b [1]byte
+	_, err := io.ReadFull(r, b[:])
+	return b[0], err
 }
 
-// serveWatch keeps the primary's end of a watch connection open until the standby disconnects or ctx ends. It writes
-// only two bytes, which fit in the socket's send buffer, so the writes cannot block.
-func serveWatch(ctx context.Context, link net.Conn) {
-	if _, err := link.Write([]byte{watchHello}); err == nil {
-		_ = awaitByte(ctx, link)
-		_, _ = link.Write([]byte{watchGoodbye})
+// awaitByte reads one byte, and calls idle after each interval without one. It returns a timeout error after watchProbes such
+// calls. It counts intervals instead of setting one deadline, so that a pause of this process does not look like silence.
+func awaitByte(c net.Conn, interval time.Duration, idle func()) (byte, error) {
+	for silent := 0; ; silent++ {
+		_ = c.SetReadDeadline(time.Now().Add(interval)) // if this fails, so does the read
+		b, err := readByte(c)
+		if !errors.Is(err, os.ErrDeadlineExceeded) || silent == watchProbes {
+			return b, err
+		}
+		idle()
 	}
+}
+
+// serveWatch keeps the primary's end of a watch connection open until the standby disconnects or ctx ends. It reports whether
+// the standby's probes have stopped arriving. The standby reads each echo, so the writes cannot block.
+func serveWatch(ctx context.Context, link net.Conn, interval time.Duration) (unreachable bool) {
+	if _, err := link.Write([]byte{watchHello}); err != nil {
+		return false
+	}
+	defer context.AfterFunc(ctx, func() {
+		_, _ = link.Write([]byte{watchGoodbye})
+		_ = link.Close()
+	})()
+	_, err := readByte(link) // has no timeout, because a standby of release 0.1 sends no probes
+	for err == nil {
+		_, _ = link.Write([]byte{watchProbe}) // if this fails, so does the next read
+		_, err = awaitByte(link, interval, func() {})
+	}
+	return isUnreachable(err)
 }
