@@ -175,6 +175,20 @@ func (l *Log) Replicas() map[string]string {
 	return states
 }
 
+// Apart returns the two members that reach the leader but not each other, or nil. Its source is that of Replicas.
+func (l *Log) Apart() (members []string) {
+	report := l.replicas.Load()
+	if report == nil || time.Since(report.at) > replicaExpiry {
+		return nil
+	}
+	for i, name := range l.c.o.Members {
+		if report.states[i] == consensus.Apart {
+			members = append(members, name)
+		}
+	}
+	return members
+}
+
 // Tail implements cluster.Log.
 func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) error) error {
 	return l.Read(ctx, from, math.MaxUint64, visit)
@@ -289,7 +303,7 @@ func (l *Log) NextLeader(ctx context.Context, from string, avoid []string) (to s
 		}
 	}
 	if to == "" {
-		return "", errors.New("no other replica is healthy and up to date")
+		return "", errors.New("no other replica is healthy, up to date and connected to the third")
 	}
 	return to, nil
 }

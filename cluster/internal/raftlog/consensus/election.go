@@ -8,6 +8,9 @@ const (
 	firstTurn, secondTurn = 1, 3
 	retryTicks            = 2 // between pre-votes, plus at most one
 	rivalTicks            = 2 // a node that campaigns for longer than this has not merely reconnected to the leader
+	// bridgeTicks is how long a node keeps the leadership that it took to connect the other two. By then, their silent stream
+	// has timed out, and they report that they are Apart.
+	bridgeTicks = 60
 )
 
 // electionTimer decides when a node that does not lead campaigns. It replaces Raft's own timer, which cannot start an
@@ -88,6 +91,7 @@ func (n *Node) observeCampaign(from uint64) {
 		t.rivalAt = n.now
 		if n.now-t.rivalSince >= rivalTicks && n.state.Fence == 0 {
 			t.rivalAt = 0
+			n.bridgeUntil = n.now + bridgeTicks
 			n.raft.TransferLeader(n.c.ID)
 		}
 	}
@@ -95,10 +99,15 @@ func (n *Node) observeCampaign(from uint64) {
 
 // campaignsFirst reports whether this node comes before the other survivor of the lost one.
 func (n *Node) campaignsFirst(lost uint64) bool {
-	const sumOfIDs = 1 + 2 + 3
-	other := sumOfIDs - n.c.ID - lost
+	other := n.third(lost)
 	if other == n.c.Preferred {
 		return false
 	}
 	return n.c.ID == n.c.Preferred || n.c.ID < other
+}
+
+// third returns the replica that is neither this one nor the given peer.
+func (n *Node) third(peer uint64) uint64 {
+	const sumOfIDs = 1 + 2 + 3
+	return sumOfIDs - n.c.ID - peer
 }

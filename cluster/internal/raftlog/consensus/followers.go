@@ -1,5 +1,7 @@
 package consensus
 
+import pb "go.etcd.io/raft/v3/raftpb"
+
 const (
 	// graceTicks is how long a silent or lagging follower still counts as up to date.
 	graceTicks = 30
@@ -13,16 +15,28 @@ const (
 // ReplicaState is the leader's view of a replica. The values are sent between nodes.
 type ReplicaState uint8
 
-// Replica states, from worst to best.
+// Replica states.
 const (
 	Offline   ReplicaState = iota // does not respond
 	Behind                        // responds, but has not caught up
 	Current                       // has recently been up to date
 	Candidate                     // could take over the leadership at once, or leads
+	Apart                         // like Current, but the two followers cannot reach each other, so neither could lead both
 )
 
-// follower holds the times at which a follower was last seen, according to Node.now. Zero means never.
-type follower struct{ heardAt, caughtUpAt int }
+// follower is what the leader knows of a follower.
+type follower struct {
+	heardAt, caughtUpAt int  // according to Node.now; zero means never
+	apart               bool // it has no stream to the other follower
+}
+
+// observe records the follower's response to an append or a heartbeat.
+func (f *follower) observe(m *pb.Message, now int) {
+	f.heardAt = now
+	if m.GetType() == pb.MsgHeartbeatResp {
+		f.apart = m.GetReject()
+	}
+}
 
 // followerTracker holds what a leader has observed of its followers.
 type followerTracker struct {
@@ -59,22 +73,34 @@ func (n *Node) keepsUp(id uint64) bool {
 
 // Replicas returns the state of each replica, in the order of their IDs. The node must lead.
 func (n *Node) Replicas() (states [Voters]ReplicaState) {
-	l := n.leader
 	for id := uint64(1); id <= Voters; id++ {
-		silence := n.now - l.followers[id].heardAt
-		prompt := silence <= n.c.ElectionTicks && n.progress(id).Match+maxCandidateLag >= l.end.Index
-		switch {
-		case id == n.c.ID, prompt && n.keepsUp(id):
-			states[id-1] = Candidate
-		case !n.connected[id], silence > graceTicks:
-			states[id-1] = Offline
-		case n.keepsUp(id), n.now-l.followers[id].caughtUpAt <= graceTicks:
-			states[id-1] = Current
-		default:
-			states[id-1] = Behind
-		}
+		states[id-1] = n.replicaState(id)
+	}
+	one := n.c.ID%Voters + 1
+	other := n.third(one)
+	upToDate := states[one-1] >= Current && states[other-1] >= Current
+	reported := n.leader.followers[one].apart || n.leader.followers[other].apart
+	if upToDate && reported {
+		states[one-1] = Apart
+		states[other-1] = Apart
 	}
 	return states
+}
+
+// replicaState returns the state of a replica, regardless of the link between the followers.
+func (n *Node) replicaState(id uint64) ReplicaState {
+	l := n.leader
+	silence := n.now - l.followers[id].heardAt
+	prompt := silence <= n.c.ElectionTicks && n.progress(id).Match+maxCandidateLag >= l.end.Index
+	switch {
+	case id == n.c.ID, prompt && n.keepsUp(id) && n.now >= n.bridgeUntil:
+		return Candidate
+	case !n.connected[id], silence > graceTicks:
+		return Offline
+	case n.keepsUp(id), n.now-l.followers[id].caughtUpAt <= graceTicks:
+		return Current
+	}
+	return Behind
 }
 
 // Transfer asks the given replica to take over the leadership. It does nothing unless this node leads.

@@ -70,6 +70,8 @@ type Node struct {
 	now       int // in ticks
 	heardAt   int // when any replica last sent a message
 
+	bridgeUntil int // see bridgeTicks
+
 	queued, saving []write
 	savingTicks    int
 }
@@ -228,7 +230,7 @@ func (n *Node) stepRaft(m *pb.Message) {
 		}
 	case pb.MsgAppResp, pb.MsgHeartbeatResp:
 		if n.leader != nil {
-			n.leader.followers[m.GetFrom()].heardAt = n.now
+			n.leader.followers[m.GetFrom()].observe(m, n.now)
 		}
 	case pb.MsgPreVoteResp, pb.MsgVote, pb.MsgVoteResp, pb.MsgTransferLeader, pb.MsgTimeoutNow:
 	default:
@@ -332,6 +334,10 @@ func (n *Node) deliver(messages ...*pb.Message) {
 		case m.GetTo() == n.c.ID:
 			_ = n.raft.Step(m) // cannot fail for Raft's own messages
 		case n.fence.blocks(m):
+		case m.GetType() == pb.MsgHeartbeatResp:
+			// Raft does not use this field of a heartbeat's response, so it can tell the leader about the third link.
+			m.Reject = new(!n.connected[n.third(m.GetTo())])
+			n.c.Send(m.GetTo(), Message{Raft: m})
 		case m.GetType() == pb.MsgSnap:
 			n.c.Send(m.GetTo(), Message{Raft: m})
 			n.raft.ReportSnapshot(m.GetTo(), raft.SnapshotFinish) // if it is lost, the next probe fails

@@ -237,6 +237,62 @@ func TestNodeThatReachesBothOthersTakesTheLeadership(t *testing.T) {
 	}
 }
 
+// The primary moves the leadership off its own node whenever there is a candidate.
+func TestNodeBetweenTheOthersOffersTheLeadershipToNeither(t *testing.T) {
+	const streamTimeoutTicks = 40
+	w, leader, followers := healthyWorld()
+	cutOff, middle := followers[0], followers[1]
+	term := leader.node.LeaderTerm()
+	block := func(blocked bool) {
+		w.blocked[leader.id][cutOff.id] = blocked
+		w.blocked[cutOff.id][leader.id] = blocked
+	}
+	connect := func(connected bool) {
+		w.use(leader, func(n *consensus.Node) { n.SetConnected(cutOff.id, connected) })
+		w.use(cutOff, func(n *consensus.Node) { n.SetConnected(leader.id, connected) })
+	}
+	run := func(ticks int) {
+		for range ticks {
+			w.advance()
+			for _, to := range []*member{leader, cutOff} {
+				if middle.node.LeaderTerm() != 0 && middle.node.Replicas()[to.id-1] == consensus.Candidate {
+					w.use(middle, func(n *consensus.Node) { n.Transfer(to.id) })
+					w.settle()
+				}
+			}
+		}
+	}
+
+	block(true)
+	run(streamTimeoutTicks)
+	connect(false)
+	run(250)
+	if got := middle.node.LeaderTerm(); got != term+1 {
+		t.Fatalf("the node in the middle leads in term %d, want %d", got, term+1)
+	}
+	if states := middle.node.Replicas(); states[leader.id-1] != consensus.Apart || states[cutOff.id-1] != consensus.Apart {
+		t.Errorf("the states are %v, want both followers apart", states)
+	}
+
+	block(false)
+	connect(true)
+	run(3)
+	if middle.node.LeaderTerm() != 0 {
+		t.Error("the leadership has not moved after the link was repaired")
+	}
+}
+
+func TestFollowerIsACandidateWhileTheOtherIsDown(t *testing.T) {
+	w, leader, followers := healthyWorld()
+	w.crash(followers[0], false)
+	for range 3 {
+		w.advance()
+	}
+	if states := leader.node.Replicas(); states[followers[1].id-1] != consensus.Candidate {
+		t.Errorf("the states are %v, want replica %d as a candidate", states, followers[1].id)
+	}
+}
+
 // Two disks are restored from snapshots, which their nodes cannot notice. The third node returns with the longer log.
 func TestReplicaWhoseCommittedEntriesHaveForkedIsDamaged(t *testing.T) {
 	for name, c := range map[string]struct{ laterTerm, trimmed bool }{
