@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/raftlog/consensus"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -22,8 +24,9 @@ var (
 
 // Client sends a node's requests to the log's leader. It is safe for concurrent use.
 type Client struct {
-	o     Options
-	local *Replica // nil on a node without a replica
+	o       Options
+	local   *Replica     // nil on a node without a replica
+	limited *slog.Logger // limits the rate of messages
 
 	mu            sync.Mutex
 	members       [consensus.Voters + 1]session // by ID
@@ -51,7 +54,7 @@ type call struct {
 
 // NewClient returns a client. The caller must call Run. The local argument is this node's replica, or nil.
 func NewClient(o Options, local *Replica) *Client {
-	return &Client{o: o, local: local, leaderChanged: make(chan struct{})}
+	return &Client{o: o, local: local, limited: loglimit.New(o.Logger), leaderChanged: make(chan struct{})}
 }
 
 // Run keeps the client connected until ctx ends, and then fails all requests.
@@ -104,7 +107,7 @@ func (c *Client) expire(before time.Time) {
 func (c *Client) serve(id uint64, conn net.Conn) {
 	s := newStream(conn)
 	defer c.setSession(id, session{})
-	s.run(func(frames []frame) {
+	err := s.run(func(frames []frame) {
 		for _, f := range frames {
 			switch body := f.body.(type) {
 			case *leadership:
@@ -116,6 +119,7 @@ func (c *Client) serve(id uint64, conn net.Conn) {
 			}
 		}
 	})
+	logUndecodable(c.limited, c.o.Members[id-1], err)
 }
 
 // setSession records a member's state. If the leader has changed, it sends the pending requests again.

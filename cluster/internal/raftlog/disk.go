@@ -55,7 +55,7 @@ func (r *Replica) runDisk(ctx context.Context) {
 	defer d.closeLog()
 	logged := ""
 	for resuming := false; ; resuming = true {
-		err := d.prepare(resuming)
+		err := d.prepare(ctx, resuming)
 		if err == nil {
 			if resuming {
 				r.o.Logger.Info("log replica has resumed")
@@ -86,10 +86,13 @@ func (r *Replica) runDisk(ctx context.Context) {
 }
 
 // prepare makes the log ready for a new node. It also removes trimmed segments, which may be what fills the disk.
-func (d *diskLoop) prepare(resuming bool) error {
+func (d *diskLoop) prepare(ctx context.Context, resuming bool) error {
+	if d.r.reads.stalled() {
+		return errReadStalled
+	}
 	hasRoom := d.r.disk.HasRoom(resuming) // releases the reserve if necessary, so that the log can open
 	if d.log == nil && d.damage == nil {
-		if err := d.openLog(); errors.Is(err, wal.ErrDamaged) {
+		if err := d.openLog(ctx); errors.Is(err, wal.ErrDamaged) {
 			d.damage = err
 		} else if err != nil {
 			return err
@@ -107,13 +110,13 @@ func (d *diskLoop) prepare(resuming bool) error {
 	case !hasRoom:
 		return syscall.ENOSPC
 	case d.damage != nil:
-		return d.rebuildLog()
+		return d.rebuildLog(ctx)
 	}
 	return d.log.Save(nil) // recovers from a failed write
 }
 
 // rebuildLog moves the damaged log aside, and opens an empty one.
-func (d *diskLoop) rebuildLog() error {
+func (d *diskLoop) rebuildLog(ctx context.Context) error {
 	if d.rebuilds == maxRebuilds {
 		return fmt.Errorf("%w; it was already rebuilt %d times: replace the disk and restart the node",
 			d.damage, maxRebuilds)
@@ -125,15 +128,21 @@ func (d *diskLoop) rebuildLog() error {
 	d.r.o.Logger.Error("log is damaged; moving it aside", "damage", d.damage, "path", path)
 	d.damage = nil
 	d.rebuilds++
-	return d.openLog() // after a crash at this point, the log is missing, which fences the replica too
+	return d.openLog(ctx) // after a crash at this point, the log is missing, which fences the replica too
 }
 
-func (d *diskLoop) openLog() (err error) {
+func (d *diskLoop) openLog(ctx context.Context) (err error) {
 	disk := d.r.disk
 	if err := fsync.MkdirAll(disk.Dir); err != nil {
 		return err
 	}
-	d.log, err = wal.Open(wal.Options{Dir: disk.Dir, Owner: disk.Owner, Rebuilt: d.rebuilds > 0})
+	reads := &d.r.reads
+	reads.opening.Store(true)
+	defer reads.opening.Store(false)
+	d.log, err = wal.Open(wal.Options{
+		Dir: disk.Dir, Owner: disk.Owner, Rebuilt: d.rebuilds > 0,
+		GuardRead: func(read func()) error { return reads.guard(ctx, read) },
+	})
 	if err == nil && d.log.State().Fence != 0 {
 		d.r.o.Logger.Info("log replica cannot vote until it has caught up", "reason", "it "+d.log.State().Fence.String())
 	}
@@ -182,7 +191,9 @@ func (d *diskLoop) runNode(ctx context.Context) error {
 		case err != nil:
 			return err
 		case writes != nil:
+			began := r.writes.Begin()
 			err = d.log.Save(writes)
+			r.writes.End(began)
 			r.update(func(n *consensus.Node) { n.Saved(err) })
 		default:
 			select {

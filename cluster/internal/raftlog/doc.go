@@ -17,5 +17,5 @@
 //
 // Replica.mu and Client.mu are never held together, so a disk that blocks a replica does not block the appends of its node.
 // Either may be held while a frame is queued on a stream, or while a stream is closed. Replica.mu is also held while Raft
-// reads old entries from the disk.
+// reads old entries from the disk, which takes at most maxReadTime.
 package raftlog

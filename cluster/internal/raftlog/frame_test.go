@@ -55,7 +55,7 @@ func FuzzStream(f *testing.F) {
 			_, _ = far.Write(b) // fails if the stream has rejected a frame
 			_ = far.Close()
 		}()
-		newStream(near).run(func(frames []frame) {
+		_ = newStream(near).run(func(frames []frame) {
 			for _, f := range frames {
 				encoded := f.append(nil)
 				again, err := decodeFrame(encoded[lengthBytes:])

@@ -17,6 +17,8 @@ import (
 	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
 	"github.com/leasemq/broker/cluster/internal/transport"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/inflight"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -27,6 +29,9 @@ const (
 	minElectionTicks  = 4
 	maxElectionTicks  = 10
 )
+
+// checkingLog is the problem of a replica until it has started or failed for the first time.
+const checkingLog = "this node is checking its log"
 
 // Options configures a Replica or a Client. All fields except Preferred are required.
 type Options struct {
@@ -47,6 +52,9 @@ func (o *Options) id(node string) uint64 { return uint64(slices.Index(o.Members,
 type Replica struct {
 	o        Options
 	disk     Disk
+	reads    readWatch
+	writes   inflight.Set
+	limited  *slog.Logger  // limits the rate of messages
 	wakeDisk chan struct{} // signals that the node has writes or has stopped
 	leading  chan struct{} // see Log.Leading; unbuffered, so that no signal outlives the leadership
 	// view can be read while a disk blocks the holder of mu.
@@ -84,10 +92,11 @@ func NewReplica(o Options, disk Disk) *Replica {
 	r := &Replica{
 		o:        o,
 		disk:     disk,
+		limited:  loglimit.New(o.Logger),
 		wakeDisk: make(chan struct{}, 1),
 		leading:  make(chan struct{}),
 		clients:  map[*stream]struct{}{},
-		problem:  "this node is checking its log",
+		problem:  checkingLog,
 	}
 	r.view.Store(&replicaView{viewState{problem: r.problem}, make(chan struct{})})
 	return r
@@ -219,7 +228,7 @@ func (r *Replica) ServeReplica(member string, conn net.Conn) {
 	r.mu.Lock()
 	r.setPeerLocked(id, s)
 	r.mu.Unlock()
-	s.run(func(frames []frame) {
+	err := s.run(func(frames []frame) {
 		r.update(func(n *consensus.Node) {
 			if r.peers[id] != s || s.revoked() {
 				return
@@ -234,6 +243,7 @@ func (r *Replica) ServeReplica(member string, conn net.Conn) {
 			}
 		})
 	})
+	logUndecodable(r.limited, member, err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.peers[id] == s {
@@ -267,6 +277,15 @@ func (r *Replica) Condition() (checked, rebuilding bool) {
 	return v.log != nil, v.fence != 0
 }
 
+// Stopped reports whether the replica has stopped, for example because its disk is full.
+func (r *Replica) Stopped() bool {
+	problem := r.view.Load().problem
+	return problem != "" && problem != checkingLog
+}
+
+// DiskStall returns the age of the oldest read or write of the log that has not returned, or 0.
+func (r *Replica) DiskStall() time.Duration { return max(r.reads.Oldest(), r.writes.Oldest()) }
+
 // Problem explains why the replica cannot vote, and how to fix that. It returns "" if there is no problem.
 func (r *Replica) Problem() string {
 	v := r.view.Load()
@@ -286,7 +305,7 @@ func describe(err error) string {
 		return "this node's disk is full, so its log replica is stopped; it resumes when you free some space"
 	case errors.Is(err, errStopping):
 		return err.Error()
-	case errors.Is(err, consensus.ErrStalled):
+	case errors.Is(err, consensus.ErrStalled), errors.Is(err, errReadStalled):
 		return "this node's log replica is stopped until its disk responds: " + err.Error()
 	case errors.Is(err, wal.ErrDamaged):
 		return "this node's log replica is stopped: " + err.Error()

@@ -52,7 +52,7 @@ func (r *Replica) ServeClient(conn net.Conn) {
 			s.send(frame{body: &response{ID: req.ID, Outcome: consensus.Refused}})
 		}
 	}
-	s.run(func(frames []frame) {
+	err := s.run(func(frames []frame) {
 		r.update(func(n *consensus.Node) {
 			for _, f := range frames {
 				switch req, ok := f.body.(*request); {
@@ -65,6 +65,7 @@ func (r *Replica) ServeClient(conn net.Conn) {
 			}
 		})
 	})
+	logUndecodable(r.limited, conn.RemoteAddr().String(), err)
 }
 
 // serveLocked handles a request other than a read. The node must lead.

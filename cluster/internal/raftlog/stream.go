@@ -3,8 +3,10 @@ package raftlog
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -21,6 +23,15 @@ const (
 	maxQueuedFrames = 8192
 	writeBytes      = 64 << 10 // small frames are combined into writes of this size
 )
+
+var errUndecodable = errors.New("undecodable frame")
+
+// logUndecodable logs the result of stream.run if the peer's frames are the cause. Other failures are routine.
+func logUndecodable(log *slog.Logger, peer string, err error) {
+	if errors.Is(err, errUndecodable) {
+		log.Error("closing a log connection; check that both nodes run compatible versions", "peer", peer, "error", err)
+	}
+}
 
 // stream exchanges frames over a connection. It never skips a frame: if it cannot keep up, it closes.
 type stream struct {
@@ -67,9 +78,9 @@ func (s *stream) send(f frame) {
 	wait.Signal(s.wake)
 }
 
-// run sends and receives until the connection fails, and then closes it. It passes frames that have arrived together to
-// handle in one call.
-func (s *stream) run(handle func([]frame)) {
+// run sends and receives until the connection fails, and then closes it and returns why reading has ended. It passes frames
+// that have arrived together to handle in one call.
+func (s *stream) run(handle func([]frame)) error {
 	done := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() { s.writeLoop(done) })
@@ -82,7 +93,7 @@ func (s *stream) run(handle func([]frame)) {
 	for {
 		f, err := s.readFrame(&buffer)
 		if err != nil {
-			return
+			return err
 		}
 		s.receiving.Store(false)
 		if f.body != nil {
@@ -113,7 +124,7 @@ func (s *stream) readFrame(buffer *[]byte) (frame, error) {
 	}
 	length := binary.LittleEndian.Uint32(head)
 	if length > maxFrameBytes {
-		return frame{}, fmt.Errorf("frame of %d bytes is too large", length)
+		return frame{}, fmt.Errorf("%w: %d bytes exceed the size limit", errUndecodable, length)
 	}
 	size := lengthBytes + int(length)
 	b := slices.Grow((*buffer)[:0], size)[:size]
@@ -121,11 +132,14 @@ func (s *stream) readFrame(buffer *[]byte) (frame, error) {
 		return frame{}, err
 	}
 	f, err := decodeFrame(b[lengthBytes:])
+	if err != nil {
+		return frame{}, fmt.Errorf("%w: %w", errUndecodable, err)
+	}
 	*buffer = b
 	if f.records != nil {
 		*buffer = nil
 	}
-	return f, err
+	return f, nil
 }
 
 func (s *stream) writeLoop(done <-chan struct{}) {
