@@ -36,7 +36,7 @@ func (n *Node) diskStall() time.Duration {
 // checkStall is a liveness check.
 func (n *Node) checkStall() (string, error) {
 	if stall := n.diskStall(); stall > maxDiskStall {
-		return "", fmt.Errorf("the disk has not completed a write or fsync for %v", stall.Round(time.Second))
+		return "", fmt.Errorf("the disk has not completed a read, write or fsync for %v", stall.Round(time.Second))
 	}
 	return "the disk responds", nil
 }

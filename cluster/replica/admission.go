@@ -82,6 +82,7 @@ func (a *admission) report() recovery.Report {
 	if replica := a.log.replica(); replica != nil {
 		checked, fenced := replica.Condition()
 		r.Checked = checked
+		r.Stopped = replica.Stopped()
 		r.Rebuilding = r.Rebuilding || fenced
 	}
 	return r
@@ -321,6 +322,9 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 		return fmt.Errorf("%w: no node is waiting to replace %s", ErrState, name)
 	} else if len(waiting) > 1 {
 		return fmt.Errorf("%w: several nodes are waiting to replace %s; stop all but one", ErrState, name)
+	}
+	if obstacle := recovery.AwaitsStopped(name, reports); obstacle != "" {
+		return fmt.Errorf("%w: %s", ErrState, obstacle)
 	}
 	slices.Sort(kept)
 	if confirm != name {

@@ -30,7 +30,7 @@ const (
 
 const noPrimary = "no node is primary"
 
-// maxDiskWait is how long a write or fsync may take before the node counts as faulty.
+// maxDiskWait is how long a disk operation may take before the node counts as faulty.
 const maxDiskWait = 3 * time.Second
 
 // monitor runs until ctx is canceled. It refreshes the cached status, and announces any fault of this node by gossip.
@@ -49,6 +49,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 		next := time.Now().Add(monitorInterval)
 		st := r.Status(ctx)
 		problems.observe(&st, time.Now())
+		r.members.announceRemovals()
 		r.opts.Storage.SetQuorumFull(quorumFull(st.Nodes))
 		if len(st.Problems) == 0 && st.Log.Leader != "" {
 			next = next.Add(monitorInterval)
@@ -188,18 +189,6 @@ func (r *Replica) ReplayedAlone() bool {
 	return r.opts.single() && store != nil && first != nil && store.Applied() != *first
 }
 
-// HasPrimary reports whether this node is a primary with a valid lease, or is in contact with one. It does not block.
-func (r *Replica) HasPrimary() bool {
-	switch role := r.role(); {
-	case role == peers.RolePrimary:
-		return true
-	case r.lostPrimary(role):
-		return false
-	}
-	name, ok := r.RemotePrimary()
-	return ok && slices.Contains(r.members.alive(), name)
-}
-
 // lostPrimary reports whether this node is a standby that has received no record for longer than the lease.
 func (r *Replica) lostPrimary(role peers.Role) bool {
 	member := r.member.Load()
@@ -214,7 +203,7 @@ func (r *Replica) fault(role peers.Role) string {
 		}
 	}
 	if r.DiskStall() > maxDiskWait {
-		return "this node's disk is stalled: a write or fsync has not returned"
+		return "this node's disk is stalled: a read, write or fsync has not returned"
 	}
 	// With a database, a primary can serve while it is alone.
 	if err := r.members.gossip.SecretMismatch(); err != nil && role != peers.RolePrimary {
@@ -230,13 +219,27 @@ func (r *Replica) fault(role peers.Role) string {
 	case r.paused(role):
 		return "the primary is paused until the log acknowledges its writes"
 	case r.lostPrimary(role):
-		return "no contact with a primary: it is down, the log has no quorum, or this node is cut off"
+		return r.describeSilence()
 	}
 	_, reason := r.relayState()
 	if _, behind := r.lag(role); behind && reason == "" {
 		return r.catchUpProgress()
 	}
 	return reason
+}
+
+// describeSilence explains why a standby receives no records.
+func (r *Replica) describeSilence() string {
+	primary := confirmedPrimary(r.latest.Load())
+	if state, _ := r.relayState(); primary == "" || state != relayOK {
+		return "no contact with a primary: it is down, the log has no quorum, or this node is cut off"
+	}
+	source := "the log's leader and its cluster.listen port"
+	if r.log.database != nil {
+		source = "the database"
+	}
+	return fmt.Sprintf("%s is the primary, but this node receives no log records; check that it can reach %s",
+		primary, source)
 }
 
 // catchUpProgress describes a standby that is behind.
@@ -261,7 +264,8 @@ func (r *Replica) lag(role peers.Role) (lag time.Duration, behind bool) {
 	return 0, false
 }
 
-// DiskStall returns the age of the oldest write or fsync that has not returned, or 0. It also works on a witness.
+// DiskStall returns the age of the oldest write, fsync or read of the log that has not returned, or 0. It also works on a
+// witness.
 func (r *Replica) DiskStall() time.Duration { return r.speed.diskStall() }
 
 // storeState returns this node's value of status.Node.Store.

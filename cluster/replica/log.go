@@ -23,7 +23,8 @@ const (
 
 // logClient owns the log's backend, and the generation of the log that is currently open.
 //
-// Any goroutine may call the methods replica, problem, ping and status. Only the goroutine of [Replica.Run] calls the others.
+// Any goroutine may call the methods replica, apart, problem, ping and status.
+// Only the goroutine of [Replica.Run] calls the others.
 type logClient struct {
 	opts    *Options
 	meta    *metadataFile
@@ -37,6 +38,14 @@ type logClient struct {
 func (l *logClient) replica() *raftlog.Replica {
 	if b := l.embedded.Load(); b != nil {
 		return b.replica
+	}
+	return nil
+}
+
+// apart returns the two log members that cannot reach each other, or nil.
+func (l *logClient) apart() []string {
+	if log := l.current.Load(); log != nil && l.database == nil {
+		return log.backendLog.(raftLog).Apart()
 	}
 	return nil
 }

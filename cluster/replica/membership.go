@@ -152,9 +152,7 @@ func (md *metadata) announce(n *gossip.Node) {
 func (m *membership) nodes() []gossip.Member {
 	names := m.meta.get().logMembers()
 	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
-		e := m.meta.get().Brokers.Find(p.Node.Name)
-		removed := e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive)
-		if removed || m.forgotten(p) {
+		if m.removed(p) || m.forgotten(p) {
 			return true
 		}
 		return names != nil && slices.Contains(p.Node.Roles, gossip.RoleLog) && !slices.Contains(names, p.Node.Name)

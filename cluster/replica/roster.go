@@ -27,6 +27,31 @@ func (md *metadata) removed() bool {
 // isRemoved reports whether the named broker was removed and has not joined again.
 func (m *membership) isRemoved(name string) bool { return m.meta.get().Brokers.Find(name).Removed }
 
+// removed reports whether p was removed from this shard. A running node with the same name and a new data directory was not.
+func (m *membership) removed(p gossip.Member) bool {
+	e := m.meta.get().Brokers.Find(p.Node.Name)
+	return e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive)
+}
+
+// announceRemovals gossips the removed brokers that gossip still lists, because the other shards lack this shard's roster.
+func (m *membership) announceRemovals() {
+	var names []string
+	for _, p := range m.gossip.Members() {
+		if m.removed(p) {
+			names = append(names, p.Node.Name)
+		}
+	}
+	slices.Sort(names)
+	_ = m.gossip.Update(func(n *gossip.Node) { n.Removed = slices.Compact(names) }) // names that do not fit are left out
+}
+
+// removalAnnounced reports whether p is not running, and a running node of its shard announces that it was removed.
+func removalAnnounced(p gossip.Member, all []gossip.Member) bool {
+	return p.State != gossip.Alive && slices.ContainsFunc(all, func(q gossip.Member) bool {
+		return q.State == gossip.Alive && q.Node.Shard == p.Node.Shard && slices.Contains(q.Node.Removed, p.Node.Name)
+	})
+}
+
 func (m *membership) saveRoster(entries ...peers.RosterEntry) error {
 	return m.meta.update(func(md *metadata) { md.Brokers = md.Brokers.Merge(entries...) })
 }

@@ -80,13 +80,16 @@ func (r *Replica) DialShard(ctx context.Context, shard int) (net.Conn, error) {
 	return conn, nil
 }
 
-// Shards returns the shards that gossip has found, including this node's, sorted by number. It does not block.
+// Shards returns the shards that gossip has found, including this node's, sorted by number. It omits removed brokers,
+// and does not block.
 func (r *Replica) Shards() (list []ShardNodes) {
 	members, _ := r.members.gossip.WatchAll()
 	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
 	byShard := map[int][]ShardNode{}
 	for _, m := range members {
-		if n := m.Node; n.Name != "" && !r.members.forgotten(m) {
+		n := m.Node
+		removedHere := n.Shard == r.opts.Shard && r.members.removed(m)
+		if n.Name != "" && !removedHere && !removalAnnounced(m, members) && !r.members.forgotten(m) {
 			byShard[n.Shard] = append(byShard[n.Shard], ShardNode{
 				n.Name, m.State == gossip.Alive, !isBroker(m), n.Clients,
 			})

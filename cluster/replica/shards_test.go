@@ -145,3 +145,33 @@ func TestDialShardFollowsThePrimary(t *testing.T) {
 		t.Errorf("shard 0 has the primary %q and the nodes %v, want no primary and only a0", p.Node, alive)
 	}
 }
+
+func TestNoShardListsARemovedBroker(t *testing.T) {
+	home := gossipingReplica(t, "a0", 0)
+	a, d := gossipingReplica(t, "a1", 1, home), gossipingReplica(t, "d1", 1, home)
+	awaitNodes(t, home, 3)
+	awaitNodes(t, a, 3)
+	if err := a.members.saveRoster(a.members.removal("d1")); err != nil {
+		t.Fatal(err)
+	}
+	if got := a.Shards()[1].Nodes; len(got) != 1 {
+		t.Errorf("the broker's own shard lists %+v, want only a1", got)
+	}
+
+	a.members.announceRemovals()
+	if err := d.members.gossip.Leave(); err != nil {
+		t.Log(err) // the others then notice its silence
+	}
+	for timeout := time.After(time.Minute); ; {
+		_, changed := home.members.gossip.WatchAll()
+		got := home.Shards()[1].Nodes
+		if len(got) == 1 && got[0].Node == "a1" {
+			return
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			t.Fatalf("the other shard lists %+v, want only a1", got)
+		}
+	}
+}

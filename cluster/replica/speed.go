@@ -26,6 +26,7 @@ const sampleLifetime = 3 * pace.Round
 type speedMonitor struct {
 	opts    *Options
 	members *membership
+	log     *logClient
 	started time.Time
 	disk    diskProbe
 	traffic trafficMeter // used only by run
@@ -56,21 +57,21 @@ type ping struct {
 	Sample *pace.Sample  `json:"sample,omitempty"`
 }
 
-func newSpeedMonitor(o *Options, members *membership) *speedMonitor {
-	m := &speedMonitor{opts: o, members: members, started: time.Now(), disk: diskProbe{dir: o.Dir}}
+func newSpeedMonitor(o *Options, members *membership, log *logClient) *speedMonitor {
+	m := &speedMonitor{opts: o, members: members, log: log, started: time.Now(), disk: diskProbe{dir: o.Dir}}
 	m.judge.Limit = max(o.Lease, cluster.DefaultLease) * 3 / 40 // 150 ms by default
 	members.gossip.OnDatagram(m.receive)
 	return m
 }
 
-// run measures until ctx is canceled. Unless the nodes store the log themselves, it times pingLog.
-func (m *speedMonitor) run(ctx context.Context, pingLog func(context.Context) error) {
+// run measures until ctx is canceled. Unless the nodes store the log themselves, it also pings the database.
+func (m *speedMonitor) run(ctx context.Context) {
 	var probes sync.WaitGroup
 	defer m.disk.close()
 	defer crash.Wait(&probes)
 	probes.Go(func() { m.repeat(ctx, &m.fsync, m.disk.sync) })
 	if !m.opts.embeddedLog() {
-		probes.Go(func() { m.repeat(ctx, &m.external, func() error { return pingLog(ctx) }) })
+		probes.Go(func() { m.repeat(ctx, &m.external, func() error { return m.log.ping(ctx) }) })
 	}
 	for m.awaitRound(ctx) {
 		before := m.current()
@@ -234,9 +235,13 @@ func (m *speedMonitor) delayed(name string) bool {
 	return measured && (l.trips.Impaired() || l.sample.Fsync > m.judge.Limit)
 }
 
-// diskStall returns the age of the oldest write or fsync that has not returned.
+// diskStall returns the age of the oldest write, fsync or read of the log that has not returned.
 func (m *speedMonitor) diskStall() time.Duration {
-	return max(m.disk.pending(), m.opts.Storage.DiskStall())
+	stall := max(m.disk.pending(), m.opts.Storage.DiskStall())
+	if replica := m.log.replica(); replica != nil {
+		stall = max(stall, replica.DiskStall())
+	}
+	return stall
 }
 
 func logChanges(log *slog.Logger, before, after map[string]pace.Verdict) {

@@ -101,6 +101,27 @@ func TestFullDiskStopsNoOtherNode(t *testing.T) {
 	}
 }
 
+func TestEmptyStandbyWaitsForAFullWitness(t *testing.T) {
+	t.Parallel()
+	tc, l := startOnDisks(t, false)
+	tc.makePrimary(tc.a)
+	l.write(20)
+	tc.w.takeAllSpace()
+	tc.b.stop()
+	must(t, os.RemoveAll(tc.b.dataDir()))
+	tc.b.start()
+	tc.awaitProblems("free some space on w")
+	if s, err := tc.a.status(); err != nil || strings.Contains(fmt.Sprint(s), "cluster replace") {
+		t.Errorf("the status advises a replacement: %+v, error %v", s, err)
+	}
+	if out, err := runBroker(t, "cluster", "replace", "b", "--yes", "--admin", tc.a.admin); err == nil || !strings.Contains(out, "free some space on w") {
+		t.Errorf("cluster replace printed %q, want a refusal", out)
+	}
+	tc.w.freeSpace()
+	tc.awaitProblems()
+	l.requireNoLoss()
+}
+
 func TestFullDisksDamageNoLog(t *testing.T) {
 	t.Parallel()
 	tc, l := startOnDisks(t, true)

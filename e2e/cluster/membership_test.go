@@ -104,6 +104,19 @@ func TestMembershipOfAddedBroker(t *testing.T) {
 	backlog.requireNoLoss()
 }
 
+func TestRemovedBrokerDelaysNoDefinition(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	tc := startCluster(t, "--dev")
+	d := tc.newBroker("d")
+	d.start()
+	tc.awaitNodes(d)
+	tc.a.remove(d)
+	if out, err := runBroker(t, "user", "add", "ann", "--generate", "--yes", "--admin", tc.a.admin); err != nil || strings.Contains(out, "node d") {
+		t.Errorf("user add printed %q and returned %v, want no word of the removed broker", out, err)
+	}
+}
+
 // TestMembershipChangesUnderLoad repeatedly adds two brokers to a three-node cluster and removes them again. Meanwhile,
 // clients keep the cluster under load, and the test injects a fault into each of the five nodes.
 func TestMembershipChangesUnderLoad(t *testing.T) {

@@ -151,6 +151,7 @@ func clone(n Node) Node {
 	n.Clients = maps.Clone(n.Clients)
 	n.Roles = slices.Clone(n.Roles)
 	n.LogMembers = slices.Clone(n.LogMembers)
+	n.Removed = slices.Clone(n.Removed)
 	n.Proposal = slices.Clone(n.Proposal)
 	n.Advertised = maps.Clone(n.Advertised)
 	return n

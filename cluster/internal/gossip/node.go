@@ -42,6 +42,8 @@ type Node struct {
 	LogMembers []string `json:"m,omitempty"`
 	// Why the node is not working; may be truncated to fit MaxNodeBytes.
 	Fault string `json:"w,omitempty"`
+	// Names of the brokers that were removed from the node's shard, for the other shards.
+	Removed []string `json:"z,omitempty"`
 
 	// Ballot identifies the proposed list of log members that the node supports while the cluster is forming. The node
 	// either proposed that list itself or accepted it from a peer. See Gossip.Bootstrap.
@@ -57,14 +59,18 @@ type Node struct {
 	AdvertisedHost string            `json:"t,omitempty"`
 }
 
-// encode validates and encodes n. If the result exceeds MaxNodeBytes, encode drops n.Clients and, if necessary,
-// shortens n.Fault. Both cuts are safe, because peers use those fields only for display.
+// encode validates and encodes n. If the result exceeds MaxNodeBytes, encode drops n.Removed and n.Clients and, if
+// necessary, shortens n.Fault. These cuts are safe, because peers use those fields only for display.
 // As a last resort it drops the advertised addresses, which must not keep a node from announcing its role.
 func (n Node) encode() ([]byte, error) {
 	if !validName(n.Name) {
 		return nil, fmt.Errorf("invalid node name %q: use 1 to 64 letters, digits, dots, - or _", n.Name)
 	}
 	b, err := n.marshal()
+	if len(b) > MaxNodeBytes && n.Removed != nil {
+		n.Removed = nil
+		b, err = n.marshal()
+	}
 	for err == nil && len(b) > MaxNodeBytes && (n.Clients != nil || n.Fault != "") {
 		if n.Clients == nil {
 			n.Fault = n.Fault[:max(strings.LastIndexByte(n.Fault, ' '), 0)]

@@ -20,6 +20,7 @@ type Report struct {
 	HasLog     bool   `json:"has_log,omitempty"`
 	Checked    bool   `json:"checked,omitempty"`    // the log has been checked for damage since the node started
 	Rebuilding bool   `json:"rebuilding,omitempty"` // the log is missing, or has forgotten something and not caught up
+	Stopped    bool   `json:"stopped,omitempty"`    // the log replica has stopped, for example on a full disk
 	Primary    string `json:"primary,omitempty"`    // as of the node's last status check
 }
 
@@ -119,6 +120,9 @@ func Admit(self Report, at change.LogPosition, v View) Admission {
 	case !known && len(members) == 0:
 		return found(self, others)
 	case !known && !self.Confirmed:
+		if obstacle := AwaitsStopped(name, members); obstacle != "" {
+			return Admission{Obstacle: obstacle}
+		}
 		if obstacle := possibleLoss(held, members); obstacle != "" {
 			return Admission{Obstacle: obstacle}
 		}
@@ -158,6 +162,18 @@ func Record(list []LogMember, claim LogMember, connected bool) (refusal string) 
 		return "it is still connected to the previous node with this name"
 	case held.Newer(claim):
 		return "another node claims this name"
+	}
+	return ""
+}
+
+// AwaitsStopped returns why replacing the named member has to wait for another member's stopped replica, or "" if there is
+// none. A new log is rebuilt from both other replicas, so the replacement would only lock out the previous directory.
+func AwaitsStopped(name string, reports []Report) (obstacle string) {
+	for _, r := range reports {
+		if r.Stopped && r.Self.Node != name {
+			return fmt.Sprintf("a new %s cannot join while the log replica on %s is stopped; "+
+				"free some space on %[2]s or repair its disk, or start the previous %[1]s with its data", name, r.Self.Node)
+		}
 	}
 	return ""
 }

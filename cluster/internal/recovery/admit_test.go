@@ -3,6 +3,8 @@ package recovery
 import (
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/core/change"
 )
 
 func TestReplacementNeedsProofOfAnotherCopy(t *testing.T) {
@@ -27,6 +29,22 @@ func TestReplacementNeedsProofOfAnotherCopy(t *testing.T) {
 	} {
 		if got := possibleLoss(c.old, c.members); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: possibleLoss = %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestReplacementWaitsForAStoppedReplica(t *testing.T) {
+	list := []LogMember{{Node: "a", ID: "1"}, {Node: "b", ID: "2"}, {Node: "w", ID: "3", Witness: true}}
+	names := []LogMember{{Node: "a"}, {Node: "b"}, {Node: "w"}}
+	self := Report{Self: LogMember{Node: "b", ID: "new"}}
+	for _, primary := range []string{"", "a"} {
+		reports := []Report{
+			{Self: list[0], ClusterID: "1", Log: list, Checked: true, Primary: primary},
+			{Self: list[2], ClusterID: "1", Log: list, Checked: true, Primary: primary, Stopped: true},
+		}
+		got := Admit(self, change.LogPosition{}, NewView(self.Self, "", names, reports)).Obstacle
+		if !strings.Contains(got, "free some space on w") || strings.Contains(got, "cluster replace") {
+			t.Errorf("with the primary %q, the obstacle is %q, want the advice to free space", primary, got)
 		}
 	}
 }
