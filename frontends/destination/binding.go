@@ -261,12 +261,9 @@ func (c *Conn) ownDurable(name string, shared bool) (string, error) {
 	return queue, c.requireClientID()
 }
 
-// A new subscription receives at most maxReplay retained messages per filter. They are copied into its queue in batches
-// of at most replayBatch messages. A batch also ends when it exceeds budget.SmallBytes.
-const (
-	maxReplay   = 1000
-	replayBatch = 64
-)
+// replayBatch is how many retained messages are copied into a new subscription's queue at once. A batch also ends when it
+// exceeds budget.SmallBytes.
+const replayBatch = 64
 
 // replay copies the matching retained messages into the subscription's queue. It returns the large ones for which there
 // is no memory now, or nil. The caller must close the result.
@@ -288,7 +285,6 @@ func (c *Conn) replay(client *core.Client, t topicBinding) (*lateReplay, error) 
 // advisory topic, it adds the advisories about what already exists.
 func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *lateReplay) (err error) {
 	ctx := c.conn.Context()
-	total := 0
 	reserved := 0
 	var batch []core.Message
 
@@ -314,7 +310,6 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 
 		size := push.CopyBytes(m)
 		if retained && size > budget.SmallBytes && !c.conn.Account.MayPrefetch(budget.Replay, 2*size) {
-			total++
 			err = late.add(topic, m.ID, size)
 			return err == nil
 		}
@@ -323,7 +318,6 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		}
 		c.conn.Account.Charge(budget.Replay, size) // publishing makes a second copy
 		batch = append(batch, copyRetained(t.queue, topic, m))
-		total++
 		reserved += size
 		if len(batch) == replayBatch || reserved > budget.SmallBytes {
 			flush()
@@ -332,7 +326,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 	}
 
 	readErr := client.Retained().Visit(ctx, t.filters[i], "", func(topic string, m *core.Stored) bool {
-		return visit(topic, m, true) && total < maxReplay
+		return visit(topic, m, true)
 	})
 	if err == nil && readErr == nil {
 		readErr = c.visitExisting(t.queue, t.filters[i], func(topic string, m *core.Stored) error {

@@ -126,3 +126,19 @@ func TestFastSubscriberSurvivesBursts(t *testing.T) {
 		})
 	}
 }
+
+func TestNewSubscriberGetsEveryRetainedMessage(t *testing.T) {
+	const count = 1500
+	address, _ := listenAndServe(t)
+	sender := mustConnect(t, address)
+	for i := range count {
+		send := headers("destination", "/topic/t."+strconv.Itoa(i), "retain", "true")
+		if err := sender.do(&frame.Frame{Command: frame.Send, Headers: send, Body: []byte("x")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	subscriber := mustConnect(t, address, "destination", "/topic/t.*", "ack", "client-individual")
+	if n, err := acknowledgeAll(subscriber, count); err != nil {
+		t.Errorf("after %d messages: %v", n, err)
+	}
+}
