@@ -573,7 +573,7 @@ func (r *mixRun) checkDisconnects() {
 	evicted := r.metrics["memory_evictions_total"] > 0
 	stalled := 0
 	for _, m := range r.members {
-		closesOnOverflow := m.protocol() == "mqtt" && !m.auto && !m.tally.stored
+		closesOnOverflow := !m.auto && !m.tally.stored
 		switch {
 		case m.disconnect == nil:
 		case closesOnOverflow && m.behavior != fast:

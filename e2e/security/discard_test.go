@@ -54,7 +54,7 @@ topics: {bindings: [{filter: b/x, queue: b-full}, {filter: b/x, queue: b-free}]}
 func TestSlowSubscriberLossIsCounted(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{name: "stomp", login: loginSTOMP})
-	f.start("--set", "policies=[{match: b/x, apply_to: [non-durable], max_messages: 4}]")
+	f.start("--set", "policies=[{match: b/x, apply_to: [non-durable], max_messages: 4, overflow: drop-oldest}]")
 	slow, sender := f.as("bob").(stompClient), f.as("bob").(stompClient)
 	slow.Must(t, "SUBSCRIBE", "", "id", "s", "destination", "/topic/b.x", "ack", "client", "prefetch-count", "1")
 	for range 10 {

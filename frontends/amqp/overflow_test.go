@@ -34,15 +34,11 @@ func TestSenderThatOverflowsItselfIsRefused(t *testing.T) {
 	c := start(t).connect()
 	link := c.attach(amqptest.Receiver("topic://t"))
 	out := c.attach(amqptest.Sender("topic://t"))
-	var state wire.State
-	for i := 0; i < overflowCount && state.Outcome != wire.TypeRejected; i++ {
-		var err error
-		state, err = c.Send(out, nil, largeMessage())
-		check(t, err)
+	var err error
+	for i := 0; i < overflowCount && err == nil; i++ {
+		_, err = c.Send(out, nil, largeMessage())
 	}
-	if state.Error.Condition != wire.ResourceLimitExceeded {
-		t.Fatalf("the last send ended with %+v, want a refusal", state)
-	}
+	wantCondition(t, err, wire.ResourceLimitExceeded)
 	check(t, c.Flow(link, 1, false))
 	c.next(link)
 }
