@@ -48,6 +48,7 @@ type receiveCall struct {
 	Attended               bool   // the caller's partition is attended; see attendedInterval
 	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
 	Attachment             attachmentRef
+	Groups                 core.GroupDelivery
 }
 
 // dropsWatch reports whether the serving shard forgets the watch once the receive has returned messages. That saves a
@@ -498,6 +499,7 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		Selector:   parsed,
 		MoreCredit: in.MoreCredit,
 		ReplayOnly: in.ReplayOnly,
+		Groups:     in.Groups,
 		Owner:      s.owner(c, in.Owner),
 		Consumer:   s.consumer(c, in.Consumer),
 	}

@@ -161,6 +161,7 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 	in := receiveCall{
 		Queue: p.queue, Max: o.Max, MaxBytes: o.MaxBytes, Visibility: o.Visibility, AttemptID: o.AttemptID,
 		MoreCredit: o.MoreCredit, ReplayOnly: o.ReplayOnly, OfferLarge: p.offerLarge, Attended: p.attended,
+		Groups: o.Groups,
 	}
 	if o.Selector != nil {
 		in.Selector = o.Selector.Text()

@@ -52,6 +52,7 @@ type consumer struct {
 	unacked       int   // leased deliveries that have no outcome
 	settling      int   // deliveries whose outcome is not durable yet
 	activeAt      int64 // time of the latest outcome, or of the delivery that ended an idle period
+	acceptsInTx   bool  // the client has accepted a delivery in a transaction
 	drain         bool  // the client waits for the link's credit to be used up
 	// requeuing counts the requeues that the core has not applied yet. Delivery waits for them, because a later message
 	// would otherwise overtake those messages.
@@ -121,7 +122,22 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 	if o.Prefetch > 0 {
 		k.limit = min(o.Prefetch, cmp.Or(k.limit, math.MaxInt))
 	}
+	k.chooseGroupDelivery(o.Prefetch > 0)
 	return nil
+}
+
+// chooseGroupDelivery decides how much of a FIFO group the link gets. Its credit is no guide, because most libraries grant
+// hundreds by default.
+func (k *consumer) chooseGroupDelivery(statesPrefetch bool) {
+	k.conn.Lock()
+	defer k.conn.Unlock()
+	switch {
+	case k.presettled, !k.leased, k.conn.bridge:
+	case statesPrefetch:
+		k.source.DeliverGroupsLocked(core.GroupsPrefetched)
+	case k.source.FIFOConfig() != nil:
+		k.source.TrySinglyLocked()
+	}
 }
 
 // subscribeOptions resolves the link's source, and returns the options that the client has asked for.
@@ -217,6 +233,9 @@ func (k *consumer) flowLocked(f *wire.Flow) {
 		k.credit = wire.Remaining(f.Credit.N, f.DeliveryCount.N, k.deliveryCount)
 	}
 	k.drain = f.Drain
+	if f.Drain && k.unacked > 0 && !k.acceptsInTx { // after a rollback, Qpid JMS drains the link only to stop it
+		k.source.WantsMoreLocked()
+	}
 	k.resumeDrainLocked()
 	k.source.WakeLocked()
 }

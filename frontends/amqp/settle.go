@@ -237,6 +237,11 @@ func (k *consumer) recordOutcomeLocked(o *outcome, inTx bool, now int64) {
 	if accepted {
 		k.acceptedEnd = max(k.acceptedEnd, o.id+1)
 	}
+	k.acceptsInTx = k.acceptsInTx || (accepted && inTx)
+	k.source.RespondedLocked(k.unacked > 0)
+	if accepted && inTx && k.unacked == 0 {
+		k.source.ContinueGroupLocked()
+	}
 	if accepted && !inTx {
 		k.source.Acknowledged()
 	}

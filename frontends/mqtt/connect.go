@@ -68,6 +68,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
 	clientMaximum := int(cmp.Or(in.ReceiveMax, math.MaxUint16))
 	c.outbound = newSendWindow(min(clientMaximum, config.receiveMaximum()), c.session.record.Sent)
+	c.outbound.statedByClient = in.ReceiveMax != 0
 	c.outbound.fixed = in.ReceiveMax != 0 || config.ReceiveMaximum != nil
 	if c.version == wire.V5 {
 		c.inbound.limit = config.receiveMaximum()

@@ -354,6 +354,8 @@ func (w *testNode) core(what string, words []string) error {
 				cfg.Prefetch, _ = strconv.Atoi(value)
 			case "dlq":
 				cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = value, 2
+			case "fifo":
+				cfg = settings.DefaultQueueConfig(settings.KindFIFO)
 			case "bound":
 				filter = value
 			default:
@@ -379,6 +381,9 @@ func (w *testNode) core(what string, words []string) error {
 				m.Origin = core.OriginSTOMP
 			case "ct":
 				m.ContentType = value
+			case "group":
+				m.Group = value
+				m.DedupID = words[1]
 			case "retain":
 				retain = true
 			case "refused":

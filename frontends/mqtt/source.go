@@ -98,8 +98,21 @@ func (c *conn) consume(s *source) {
 			c.shared = make(map[string]*source)
 		}
 		c.shared[s.shared.sub.Filter] = s
+		s.chooseGroupDeliveryLocked()
 	}
 	s.consumer.StartLocked()
+}
+
+// chooseGroupDeliveryLocked decides how much of a FIFO group a shared subscription gets.
+func (s *source) chooseGroupDeliveryLocked() {
+	switch {
+	case s.shared.sub.QoS == 0:
+		s.consumer.DeliverGroupsLocked(core.GroupsInBatches)
+	case s.conn.outbound.statedByClient:
+		s.consumer.DeliverGroupsLocked(core.GroupsPrefetched)
+	default:
+		s.consumer.DeliverGroupsLocked(core.GroupsSingly)
+	}
 }
 
 // stop ends a shared subscription. Its in-flight deliveries can still be acknowledged.

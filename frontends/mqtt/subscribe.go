@@ -443,6 +443,7 @@ func (c *conn) joinShared(sub *state.Sub) error {
 	case existing != nil:
 		c.Lock()
 		existing.shared.sub = *sub
+		existing.chooseGroupDeliveryLocked()
 		c.Unlock()
 	default:
 		c.consume(&source{queue: q.name, kind: sourceShared, shared: &sharedSub{sharedQueue: q, sub: *sub}})

@@ -75,6 +75,7 @@ func (c *conn) addAck(t *transaction, k *consumer, ack *wire.MessageAck) {
 	if k != nil {
 		k.transacted = true
 		k.activeAt = now
+		k.source.RespondedLocked(len(k.unacked.all) > 0)
 		k.source.WakeLocked()
 	}
 }
@@ -88,6 +89,7 @@ func (k *consumer) settle(ack *wire.MessageAck) {
 	c.Lock()
 	k.activeAt = now
 	batch := k.takeLocked(ack)
+	k.source.RespondedLocked(len(k.unacked.all) > 0)
 	rejects := ack.AckType == wire.AckPoison && len(batch) > 0 && k.leased
 	if rejects {
 		k.rejecting++

@@ -80,6 +80,7 @@ func (c *conn) addConsumer(info *wire.ConsumerInfo) error {
 	k.prefetch = k.limitPrefetch(prefetch)
 	c.Lock()
 	c.consumers[id] = k
+	k.chooseGroupDeliveryLocked(prefetch)
 	k.source.StartLocked()
 	c.Unlock()
 	return nil
@@ -158,15 +159,32 @@ func (k *consumer) isDefaultPrefetch(n int) bool {
 	return n == 1000
 }
 
+// chooseGroupDeliveryLocked decides how much of a FIFO group the consumer gets, given the prefetch that it asked for.
+//
+// The client retries a failed message itself, ahead of those that it has prefetched. Prefetching therefore keeps the order,
+// unless the client gives up and the queue delivers the message again.
+func (k *consumer) chooseGroupDeliveryLocked(prefetch int) {
+	cfg := k.source.FIFOConfig()
+	switch {
+	case cfg == nil || !k.leased:
+	case cfg.Retries() && k.isDefaultPrefetch(prefetch) && !k.optimizedAcks:
+		k.source.TrySinglyLocked()
+	default:
+		k.source.DeliverGroupsLocked(core.GroupsPrefetched)
+	}
+}
+
 // setPrefetch handles ConsumerControl. A failover client restores its consumers with prefetch 0 and raises it later.
 func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {
 	k := c.consumers[localID{cmd.ConsumerID.SessionID, cmd.ConsumerID.Value}]
 	if k == nil {
 		return
 	}
-	prefetch := k.limitPrefetch(clampPrefetch(cmd.Prefetch))
+	requested := clampPrefetch(cmd.Prefetch)
+	prefetch := k.limitPrefetch(requested)
 	c.Lock()
 	defer c.Unlock()
+	k.chooseGroupDeliveryLocked(requested)
 	k.prefetch = prefetch
 	if prefetch > 0 {
 		k.endPullLocked()
@@ -265,6 +283,9 @@ func (c *conn) pull(cmd *wire.MessagePull) {
 				k.writeEndLocked()
 			}
 		})
+	}
+	if len(k.unacked.all) > 0 {
+		k.source.WantsMoreLocked()
 	}
 	k.source.PollLocked()
 }

@@ -1,6 +1,7 @@
 package openwire
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/leasemq/broker/core"
@@ -65,6 +66,11 @@ func (c *conn) commit(h wire.Header, t *transaction) error {
 	c.beginCommit(size)
 	if err := t.Commit(t.settlements, func(err error) { c.endCommit(h, size, err) }); err != nil {
 		c.endCommit(wire.Header{}, size, nil)
+		if errors.Is(err, core.ErrReceiptExpired) {
+			// The broker has requeued prefetched messages of a FIFO group. Only a new connection makes the client drop
+			// them. It would otherwise retry each one, and fail every commit.
+			c.Close(errors.New("a rejected message has returned its FIFO group to the queue"))
+		}
 		return c.rolledBack(err)
 	}
 	return nil
@@ -161,6 +167,7 @@ func (t *transaction) end(committed bool) {
 		k.conn.Lock()
 		if committed {
 			k.unacked.removeIf(func(d *delivery) bool { return d.tx == t })
+			k.source.RespondedLocked(len(k.unacked.all) > 0)
 		} else {
 			k.unacked.reopen(t)
 		}

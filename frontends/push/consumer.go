@@ -140,13 +140,15 @@ type Consumer struct {
 	needsMemory bool       // the consumer has waited for memory for its next message, and has not delivered it yet
 	reserved    int64      // bytes of write buffer space reserved for this consumer's next batch
 	aside       *asideList // nil unless the Sink has set messages aside
+	groups      groupFlow
 
 	// Used only by the goroutine that runs the consumer.
 	watch *core.Watch
 	// grant holds the method value k.admit. Creating that value once avoids an allocation in each call to Receive.
-	grant  func(bytes int64) bool
-	held   []core.Delivery // messages that are leased but that the Sink has not accepted yet
-	cursor *browseCursor
+	grant      func(bytes int64) bool
+	held       []core.Delivery // messages that are leased but that the Sink has not accepted yet
+	cursor     *browseCursor
+	nextGroups core.GroupDelivery // for the next receive; a copy of groups.delivery
 
 	// readable is used only with the GroupFilter option. It selects the messages whose topic the client may read.
 	readable      *selector.Selector
@@ -390,7 +392,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
 				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant, LimitLeases: true,
 				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
-				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce,
+				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce, Groups: k.nextGroups,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0 && watch != nil
 			k.offer(k.releaseRefused(*scratch))
@@ -429,6 +431,7 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if k.aside != nil {
 		k.takeRecalledLocked()
 	}
+	k.nextGroups = k.groups.delivery
 	messages, bytes = k.sink.CreditLocked()
 	if messages > 0 && bytes > 0 && !k.sinkFull && c.out.free() > 0 {
 		return min(messages, MaxBatch), min(bytes, c.out.maxBatchBytes()), nil
@@ -538,6 +541,9 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 		k.needsMemory = false
 		k.yieldLocked()
 		taken = k.sink.DeliverLocked(batch)
+		if taken > 0 {
+			k.groupsDeliveredLocked()
+		}
 		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
 		// A Sink that has stopped early to recall messages is not full: it wants those next.
 		k.sinkFull = taken < len(batch) && !k.recallingLocked()
@@ -564,6 +570,8 @@ func (k *Consumer) finish(err error) {
 	c.Lock()
 	stopped := k.stopped
 	aside := k.dropAsideLocked()
+	k.groups.timer.Stop()
+	k.groups = groupFlow{}
 	c.Unlock()
 	k.held = k.dropDeleted(k.held)
 	k.Release(k.dropDeleted(aside)) // otherwise they would count as delivered

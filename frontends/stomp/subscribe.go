@@ -242,6 +242,7 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 		return coreFault(err, from.Label)
 	}
 	c.Lock()
+	s.consumer.DeliverGroupsLocked(s.groupDelivery())
 	s.maxMessages = cmp.Or(s.maxMessages, s.consumer.Prefetch(), c.server.config.Prefetch)
 	c.Account.Add(s.frameBytes)
 	c.subCount++
@@ -254,6 +255,18 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 	defer c.Unlock()
 	c.replyLocked(reply{receipt: receipt, starts: s})
 	return nil
+}
+
+// groupDelivery returns how much of a FIFO group the subscription gets. Call it before the default prefetch is applied.
+func (s *subscription) groupDelivery() core.GroupDelivery {
+	statesPrefetch := s.maxMessages > 0 || s.maxBytes != s.conn.server.config.PrefetchSize
+	switch {
+	case s.mode == ackAuto:
+		return core.GroupsInBatches
+	case s.mode == ackClient, statesPrefetch:
+		return core.GroupsPrefetched
+	}
+	return core.GroupsSingly
 }
 
 // parseOptions parses the headers of SUBSCRIBE.

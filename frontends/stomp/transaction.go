@@ -167,6 +167,9 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		}
 		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
+	if action == core.SettleDelete && s.usedMessages == 0 {
+		s.consumer.ContinueGroupLocked()
+	}
 	s.consumer.WakeLocked()
 	return nil
 }

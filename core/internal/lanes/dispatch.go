@@ -283,6 +283,7 @@ func (dp *Dispatcher) Forget(s change.Seq) bool {
 //
 // If a group is assigned to a consumer, Schedule wakes that consumer. For any other group, it wakes one sticky consumer.
 func (dp *Dispatcher) Schedule(l *Lane) {
+	dp.wakeReader(l)
 	if dp.enlist(l) && dp.lanes.FIFO() {
 		dp.Selectors.onNewHead(l)
 	}

@@ -47,6 +47,7 @@ type Lane struct {
 
 	// awaitsFirstTake is set from when a receive pages the group in until one of its messages is taken.
 	awaitsFirstTake bool
+	interrupted     bool   // the reader must get no more of the group, because it does not hold all of InFlight
 	users           int32  // number of leases in memory, and of calls to Set.Pin
 	round           uint32 // see pagedGroups.round; the round in which a message was last taken
 	// Head is the group's position in the lane index, and writtenHead is the value that was last added to a batch.
@@ -76,6 +77,7 @@ type Lane struct {
 	Spill change.Seq
 
 	InFlight []change.Seq // in-flight messages that block the rest of a FIFO group, sorted
+	reader   *GroupReader // holds the FIFO group; may be nil
 
 	Deleted []change.Seq // messages deleted during a page read; the read may still return them
 	Slot    slot         // entry in Dispatcher.order
@@ -358,6 +360,9 @@ func (l *Lane) block(s change.Seq) {
 func (l *Lane) Unblock(s change.Seq) {
 	if i, ok := slices.BinarySearch(l.InFlight, s); ok {
 		l.InFlight = slices.Delete(l.InFlight, i, i+1)
+	}
+	if len(l.InFlight) == 0 {
+		l.dropReader()
 	}
 }
 

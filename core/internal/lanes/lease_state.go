@@ -95,12 +95,15 @@ func (ls *Set) Extend(i int32, until int64) {
 	le := ls.detach(i)
 	ls.Leases.Hold(le, LeaseInFlight)
 	ls.BlockGroup(le)
+	interruptGroup(le)
 	ls.Leases.Schedule(i, until)
 }
 
 // Hide keeps the message of lease i from consumers until the given time.
 func (ls *Set) Hide(i int32, until int64) {
-	ls.Leases.Hold(ls.detach(i), LeaseHidden)
+	le := ls.detach(i)
+	ls.Leases.Hold(le, LeaseHidden)
+	interruptGroup(le)
 	ls.Leases.Schedule(i, until)
 }
 
@@ -108,6 +111,7 @@ func (ls *Set) Hide(i int32, until int64) {
 func (ls *Set) SetAside(i int32) {
 	le := ls.detach(i)
 	le.Status = LeaseDead
+	interruptGroup(le)
 	ls.Leases.countDead(le, 1)
 }
 

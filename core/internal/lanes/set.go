@@ -340,8 +340,7 @@ func (ls *Set) poisoned(le *Lease) bool {
 }
 
 // blocked reports whether a FIFO lane must wait before it delivers message c. A lane waits if an earlier message is in
-// flight, or if the queue's delivery delay has not ended for c. If the delay is the reason, blocked also schedules a
-// wakeup for the end of the delay.
+// flight, or if c is delayed.
 func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
 	if !ls.FIFO() {
 		return false
@@ -350,9 +349,14 @@ func (ls *Set) blocked(l *Lane, c *Candidate, now int64) bool {
 	if len(l.InFlight) > 0 && s > l.InFlight[0] {
 		return true
 	}
+	return ls.delayed(l, c, now)
+}
+
+// delayed reports whether a FIFO queue's delivery delay has not ended for c, and if so schedules a wakeup for its end.
+func (ls *Set) delayed(l *Lane, c *Candidate, now int64) bool {
 	if delay := ls.Config.Delay.Milliseconds(); delay > 0 && c.Index < 0 {
 		if at := message.EnqueuedAt(c.Entry.Record) + delay; at > now {
-			ls.sleep(l, s, at)
+			ls.sleep(l, c.Entry.Seq, at)
 			ls.Timer.ArmLocked()
 			return true
 		}
