@@ -1,5 +1,5 @@
 # Trades durability for speed: writes are acknowledged before fsync, which runs at least every 50 ms. A
-# process or machine crash can lose the last 50 ms of writes.
+# crash of the machine can lose the last 50 ms of writes.
 storage:
   dir: /var/lib/broker
   sync: interval

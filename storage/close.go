@@ -111,6 +111,7 @@ func (d *DB) finish() error {
 	d.backlogs.close()
 	err := d.pauseWrites() // if a checkpoint is being created, this waits for it
 	if err == nil {
+		d.guard.deferSync.Store(false)
 		d.flushForClose()
 		if !d.unclean {
 			err = d.pebble.Set([]byte(keyClean), []byte{cleanVersion}, d.syncOptions())

@@ -190,7 +190,7 @@ func (p *pipeline) run() {
 		}
 		// The batch was handed to Pebble without waiting for the disk. Wait now. SyncWait returns any error from
 		// writing or fsyncing the WAL.
-		if p.db.waitsForSync() {
+		if p.db.waitsForWAL() {
 			if err := item.batch.SyncWait(); err != nil {
 				p.db.fail(err)
 				return
@@ -290,8 +290,11 @@ func (p *pipeline) rejectPending() {
 	p.rejecting = false
 }
 
-// waitsForSync reports whether commits are acknowledged only after fsync.
-func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncCommit }
+// waitsForWAL reports whether commits are acknowledged only once they are in the WAL file. With SyncCommit, that includes
+// the fsync; see guardFS.deferSync.
+func (d *DB) waitsForWAL() bool {
+	return !d.opts.Memory && !d.opts.Replicated && d.opts.Sync != SyncNever
+}
 
 // apply writes b to the WAL and makes it visible to readers. Pass ranges=true if b deletes a range of keys, so that a
 // flush is scheduled to free their disk space.
@@ -306,12 +309,12 @@ func (d *DB) apply(b *pebble.Batch, ranges bool) error {
 		d.watch.droppedRange()
 	}
 	var err error
-	if d.waitsForSync() {
+	if d.waitsForWAL() {
 		err = d.pebble.ApplyNoSyncWait(b, pebble.Sync)
 	} else {
 		err = d.pebble.Apply(b, pebble.NoSync)
-		d.interval.dirty()
 	}
+	d.interval.dirty()
 	d.resumeWrites()
 	if err != nil {
 		return err

@@ -230,6 +230,7 @@ func (d *DB) open() (change.Boot, error) {
 		return change.Boot{}, errors.Join(err, d.closePebble())
 	}
 	d.guard.armed.Store(true)
+	d.guard.deferSync.Store(d.waitsForWAL() && d.opts.Sync == SyncInterval)
 	d.pipe.start()
 	d.backlogs.start(d)
 	d.shrinker.start()

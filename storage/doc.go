@@ -13,7 +13,8 @@
 //   - [Encode] is a pure function of the change, so databases that applied the same changes are identical.
 //   - A message key is written once (SET) and deleted once (SINGLEDEL). Each change must therefore be applied
 //     exactly once, which is why every batch records its position.
-//   - Submit callbacks run one at a time, in submission order. With SyncCommit, success implies fsync.
+//   - Submit callbacks run one at a time, in submission order. With SyncCommit, success implies fsync. With
+//     SyncInterval, it implies that the operating system has the change.
 //   - After the first failure, no change is reported as committed and nothing more is written to the WAL.
 //   - A replicated database accepts changes only through [DB.Apply], which does not wait for fsync. A crash may
 //     lose the latest changes, but leaves no gaps. The lost changes are recovered from the replication log.
@@ -25,7 +26,7 @@
 // A commit passes through three goroutines:
 //  1. The caller of Submit encodes the change as a batch.
 //  2. The applier writes the batch to the WAL and memtable. A stuck write therefore cannot block Submit forever.
-//  3. The syncer waits for the fsync and runs the callback. Without SyncCommit, the applier runs the callback instead.
+//  3. The syncer waits for the fsync and runs the callback. With SyncNever, the applier runs the callback instead.
 //
 // After a failure or Close, a temporary goroutine calls the remaining callbacks with an error.
 //

@@ -44,6 +44,11 @@ type guardFS struct {
 	blocked   chan struct{} // closed when a goroutine may be stuck, so that Open and Close stop waiting
 	once      sync.Once     // ensures that g.blocked is closed only once
 
+	// deferSync makes a sync of the WAL return without an fsync. Pebble buffers a write unless it is asked to sync, so
+	// SyncInterval asks for each commit, and the write then only reaches the operating system. DB.writing is held to
+	// change the flag.
+	deferSync atomic.Bool
+
 	tracker   syncTracker
 	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
 	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
@@ -264,6 +269,8 @@ type guardedFile struct {
 	offset   int64
 	size     int64 // size of a WAL file, including the zeros appended by f.extend
 	recycled int64 // initial size of an old WAL file that Pebble is reusing
+	durable  int64 // offset at the latest fsync
+	deferred bool  // Pebble has asked for an fsync that has not happened
 }
 
 // logAheadBytes is the increment by which a new WAL file is extended.
@@ -287,6 +294,10 @@ func (f *guardedFile) Write(p []byte) (int, error) {
 	if f.kind == fileLog {
 		f.extend(len(p))
 	}
+	if f.deferred {
+		// Pebble believes that more is durable. After a power failure, that claim would make a lost write look like damage.
+		limitSyncOffsets(p, f.durable) // vfs.File allows Write to modify p
+	}
 	f.offset += int64(len(p))
 	n, err := f.File.Write(p)
 	for err != nil && f.guard.retry(f.kind, f.name, err) {
@@ -305,6 +316,15 @@ func (f *guardedFile) SyncData() error {
 	if f.kind != fileLog {
 		return f.synced(f.File.SyncData())
 	}
+	if f.guard.deferSync.Load() {
+		f.deferred = true
+		return nil
+	}
+	return f.syncLog()
+}
+
+// syncLog fsyncs a WAL file.
+func (f *guardedFile) syncLog() error {
 	start := time.Now()
 	f.guard.syncBegan.Store(&start)
 	err := f.File.SyncData()
@@ -341,6 +361,8 @@ func (f *guardedFile) synced(err error) error {
 	if err != nil {
 		return f.guard.failed(f.kind, "fsync", f.name, err)
 	}
+	f.durable = f.offset
+	f.deferred = false
 	if f.num != 0 && (f.kind == fileLog || f.kind == fileManifest) {
 		f.guard.tracker.record(f.kind, syncedLength{f.num, f.offset, f.recycled})
 	}
@@ -358,6 +380,11 @@ func (f *guardedFile) Stat() (vfs.FileInfo, error) {
 
 // Close implements vfs.File.
 func (f *guardedFile) Close() error {
+	if f.deferred { // a WAL must be complete on disk before Pebble starts the next one
+		if err := f.syncLog(); err != nil {
+			return err
+		}
+	}
 	if err := f.File.Close(); err != nil {
 		return f.guard.failed(f.kind, "close", f.name, err)
 	}

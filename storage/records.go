@@ -182,6 +182,20 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	return size
 }
 
+// limitSyncOffsets lowers the fsynced length in the headers of WAL chunks to at most limit. Pebble writes whole chunks,
+// which only padding or the file's trailer can follow. Both are shorter than a header.
+func limitSyncOffsets(chunks []byte, limit int64) {
+	le := binary.LittleEndian
+	for len(chunks) >= walHeaderBytes {
+		size := walHeaderBytes + int(le.Uint16(chunks[4:]))
+		if syncOffset := chunks[recyclableHeaderBytes:]; le.Uint64(syncOffset) > uint64(limit) {
+			le.PutUint64(syncOffset, uint64(limit))
+			le.PutUint32(chunks, maskedCRC(chunks[6:size]))
+		}
+		chunks = chunks[size:]
+	}
+}
+
 // maskedCRC returns Pebble's variant of CRC-32C.
 func maskedCRC(b []byte) uint32 { return maskCRC(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))) }
 

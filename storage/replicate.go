@@ -159,6 +159,9 @@ func (d *DB) syncLog() error {
 		return err
 	}
 	defer d.resumeWrites()
+	if d.guard.deferSync.Swap(false) {
+		defer d.guard.deferSync.Store(true)
+	}
 	// Force an fsync of all earlier writes by appending an empty record to the WAL. LogData changes no keys.
 	if err := d.pebble.LogData(nil, pebble.Sync); err != nil {
 		d.fail(err)
@@ -185,10 +188,10 @@ func (d *DB) Adopt(epoch uint32) error {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
 	p := position{pos: change.Pos(log.Seq), time: log.Time, log: &log}
-	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), d.syncOptions()); err != nil {
+	if err := d.pebble.Set([]byte(keyPosition), p.append(nil), pebble.NoSync); err != nil {
 		return fmt.Errorf("convert to replicated: %w", err)
 	}
-	return nil
+	return d.syncLog()
 }
 
 // MakeStandalone durably converts a replicated database to a standalone one. The conversion takes effect at the next
