@@ -64,8 +64,38 @@ func TestFullStoreInMemoryBlamesNoDisk(t *testing.T) {
 	}
 }
 
-func TestImportedAutosaveLosesNothingInAnOrderlyStop(t *testing.T) {
+// newAutosaveSetup returns a setup whose file states Mosquitto's default autosave_interval.
+func newAutosaveSetup(t *testing.T) mosquittoSetup {
 	s := newMosquittoSetup(t)
+	s.write("mosquitto.conf",
+		[]byte("listener 1883\nallow_anonymous true\npersistence true\nautosave_interval 1800\npersistence_location "+s.dir))
+	return s
+}
+
+func TestImportedPersistenceLosesNothingInAKill(t *testing.T) {
+	const messages = 100
+	for name, s := range map[string]mosquittoSetup{"default": newMosquittoSetup(t), "autosave": newAutosaveSetup(t)} {
+		t.Run(name, func(t *testing.T) {
+			n := s.start()
+			abandonSession(t, n, "device", "cmd")
+			c := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+			for i := range messages {
+				c.MustPublish(t, harness.Publication{Topic: "cmd", Body: fmt.Sprint(i)})
+			}
+			n.Kill()
+
+			device := harness.DialMQTT(t, s.start().MQTT, harness.MQTTSession{ID: "device"})
+			for i := range messages {
+				if got := string(device.Next(t).Payload); got != fmt.Sprint(i) {
+					t.Fatalf("got message %s, want %d", got, i)
+				}
+			}
+		})
+	}
+}
+
+func TestImportedAutosaveLosesNothingInAnOrderlyStop(t *testing.T) {
+	s := newAutosaveSetup(t)
 	n := s.start()
 	abandonSession(t, n, "device", "cmd")
 	c := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})

@@ -40,7 +40,7 @@ func TestImportedAutosaveSparesAnSDCard(t *testing.T) {
 	tier.Integration(t)
 	const devices, topics, perSecond, maxGBPerDay = 100, 2000, 20, 2
 	disk := harness.NewLoopDisk(t)
-	n := newMosquittoSetup(t).start("--memory-limit", "1GiB", "--data", disk.Dir+"/data")
+	n := newAutosaveSetup(t).start("--memory-limit", "1GiB", "--data", disk.Dir+"/data")
 	var clients []*harness.MQTTClient
 	for i := range devices {
 		clients = append(clients, harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: fmt.Sprint(i), NoKeepAlive: true}))

@@ -57,7 +57,9 @@ func (c *converter) kahaDB(e *element) {
 	switch strings.ToLower(e.get("journalDiskSyncStrategy", strategy)) {
 	case "always":
 	case "never":
-		c.set("storage.sync", "never")
+		// With "never", a crash of the process would lose messages that ActiveMQ has given to the operating system.
+		c.set("storage.sync", "interval")
+		c.set("storage.sync_interval", milliseconds(10_000))
 	case "periodic":
 		c.set("storage.sync", "interval")
 		c.set("storage.sync_interval", milliseconds(e.bounded("journalDiskSyncInterval", 1000, 10_000)))

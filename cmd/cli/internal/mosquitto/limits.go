@@ -24,7 +24,7 @@ const (
 // The limits of queues.
 const (
 	defaultQueuedMessages = 1000    // Mosquitto's default
-	sessionBytes          = 1 << 30 // LeaseMQ's default
+	sessionBytes          = 1 << 30 // applies unless the file states max_queued_bytes
 	// minSharedMessages matches a session's separate buffer for QoS 0. A bridge or $share group has one queue for all
 	// messages, so a lower limit would drop the bursts that Mosquitto forwards without queuing them.
 	minSharedMessages = 100_000

@@ -121,10 +121,10 @@ func (c *converter) convertStorage() {
 	c.convertAutosave(persistence)
 }
 
-// maxSyncInterval is the upper bound of storage.sync_interval. Mosquitto saves every 30 minutes by default.
+// maxSyncInterval is the upper bound of storage.sync_interval.
 const maxSyncInterval = 10 * time.Second
 
-// convertAutosave replaces the fsync before each acknowledgement, which wears out an SD card, with a periodic one.
+// convertAutosave replaces the fsync before each acknowledgement with a periodic one, if the file states an interval.
 func (c *converter) convertAutosave(persistence directive) {
 	onChanges := c.boolean(c.setup.global.get("autosave_on_changes"), false)
 	autosave := c.setup.global.get("autosave_interval")
@@ -134,14 +134,19 @@ func (c *converter) convertAutosave(persistence directive) {
 	if onChanges || hasFailover || config.Storage.InMemory || c.overridden("storage.sync") {
 		return
 	}
-	c.set(persistence, "storage.sync", "interval")
+	if !autosave.present() {
+		c.note(persistence, notes.Changed, "every change is on disk before it is acknowledged; to spare an SD card, "+
+			"add 'autosave_interval 10', which sets storage.sync to interval")
+		return
+	}
+	c.set(autosave, "storage.sync", "interval")
 	switch {
 	case c.overridden("storage.sync_interval"):
 	case seconds > 0 && seconds < int64(maxSyncInterval/time.Second):
 		c.set(autosave, "storage.sync_interval", time.Duration(seconds)*time.Second)
 	default:
-		c.set(persistence, "storage.sync_interval", maxSyncInterval)
+		c.set(autosave, "storage.sync_interval", maxSyncInterval)
 	}
-	c.note(persistence, notes.Changed, "a crash or power failure can lose the last %v of changes, even acknowledged ones; "+
+	c.note(autosave, notes.Changed, "a crash of the machine can lose the last %v of changes, even acknowledged ones; "+
 		"--sync commit prevents that, but wears out an SD card", config.Storage.SyncInterval)
 }
