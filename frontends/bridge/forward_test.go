@@ -137,7 +137,8 @@ func TestFIFOTargetDropsARepeatedMessage(t *testing.T) {
 		network.down.Store(false)
 		p.source.expect("q.fifo")
 		p.target.expect("q.fifo", "once")
-		if p.target.offered.Load() < 2 {
+		repeatsOnlyTheDeletion := r.String() == "sqs_in"
+		if p.target.offered.Load() < 2 && !repeatsOnlyTheDeletion {
 			t.Error("the message was not repeated")
 		}
 	})

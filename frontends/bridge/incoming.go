@@ -77,9 +77,10 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 	}
 	in.receiver, err = f.conn.Receiver(ctx, driver.ReceiverOptions{
 		Address: address, Selector: text, Background: f.OnDemand,
-		Deliver: func(m driver.Incoming) error { return in.add(ctx, m) },
-		Working: func() { f.status.unblock(f.queue) },
-		Skip:    in.skip,
+		Deliver:  func(m driver.Incoming) error { return in.add(ctx, m) },
+		Working:  func() { f.status.unblock(f.queue) },
+		Retrying: func(err error) { f.status.block(f.queue, err) },
+		Skip:     in.skip,
 	}, fail)
 	if err != nil {
 		return err

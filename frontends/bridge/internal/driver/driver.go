@@ -38,6 +38,9 @@ var (
 	ErrForbidden = errors.New("forbidden by the remote")
 )
 
+// ErrDowngraded means that the remote has accepted a subscription, but with a lower QoS than the link has asked for.
+var ErrDowngraded = errors.New("the remote grants the subscription only QoS 0")
+
 // Poison returns an error that wraps ErrPoison.
 func Poison(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrPoison, fmt.Sprintf(format, args...))
@@ -116,7 +119,7 @@ type Session interface {
 	// AwaitBacklog waits until the messages that the remote had kept for the session seem to have arrived, or the context
 	// ends.
 	AwaitBacklog(context.Context)
-	// Subscribe returns the remote's refusal of each subscription, or nil if it has accepted it.
+	// Subscribe returns the remote's refusal of each subscription, ErrDowngraded, or nil if it has accepted it as it is.
 	Subscribe(context.Context, ...Subscription) (refusals []error, err error)
 	// Unsubscribe reports whether the remote says that one of the subscriptions did not exist.
 	Unsubscribe(ctx context.Context, filters ...string) (missing bool, err error)
@@ -191,6 +194,8 @@ type ReceiverOptions struct {
 	Deliver func(Incoming) error
 	// Working reports that the remote has accepted the receiver. It may be called more than once.
 	Working func()
+	// Retrying reports a failure after which the receiver continues by itself. It calls Working once it has recovered.
+	Retrying func(error)
 	// Skip reports a message that is too large to be stored, and that therefore stays at the remote. It does not count
 	// toward the limit of Receiver.Grant.
 	Skip func(error)

@@ -55,7 +55,7 @@ type conn struct {
 	now          func() int64
 	recognized   func(message.Trust)
 
-	// visibility is the visibility timeout that polls ask for, in seconds. If it is 0, that of the queue applies.
+	// visibility is the visibility timeout that receivers ask for, in seconds.
 	visibility atomic.Int32
 
 	mu    sync.Mutex
@@ -76,6 +76,7 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 		now:          o.Now,
 		recognized:   o.Recognized,
 	}
+	c.visibility.Store(int32(minVisibility / time.Second))
 	c.transport.TLSClientConfig = o.TLS
 	c.transport.DisableCompression = true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,6 +30,12 @@ const (
 	slowPoll = pollWait + 5*time.Second
 	// deleteGrace is how long deletions may continue after the receiver has ended.
 	deleteGrace = time.Second
+	// minVisibility is the default of SQS. The queue's own timeout may be too short to store a message, or even 0.
+	minVisibility = 30 * time.Second
+	// extendInterval leaves time for several attempts before a visibility timeout ends.
+	extendInterval = minVisibility / 6
+	// minRetry and maxRetry bound the delay before a failed call is repeated.
+	minRetry, maxRetry = 100 * time.Millisecond, 20 * time.Second
 )
 
 // receiver implements [driver.Receiver].
@@ -38,11 +46,12 @@ type receiver struct {
 	fail     func(error)
 	queue    *string
 	requests sync.WaitGroup
-	working  atomic.Bool // a poll has succeeded
+	working  atomic.Bool // the latest call has succeeded
 
 	mu      sync.Mutex
 	limit   int
-	taken   int // messages that have been asked for, and that are neither deleted nor known to be missing
+	taken   int                   // messages that have been asked for, and that are neither deleted nor known to be missing
+	held    map[*string]time.Time // when each message that has not been deleted arrived, by receipt
 	polls   int
 	backlog bool // the latest poll got all that it asked for
 	// settling is set after a slow poll until its messages are deleted. They may be visible again, and a poll would repeat them.
@@ -52,7 +61,12 @@ type receiver struct {
 // Receiver implements [driver.Conn].
 func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func(error)) (driver.Receiver, error) {
 	queue, err := c.queueURL(ctx, o.Address)
-	return &receiver{conn: c, o: o, ctx: ctx, fail: fail, queue: queue}, err
+	if err != nil {
+		return nil, err
+	}
+	r := &receiver{conn: c, o: o, ctx: ctx, fail: fail, queue: queue, held: map[*string]time.Time{}}
+	r.requests.Go(r.keepInvisible)
+	return r, nil
 }
 
 // Grant implements [driver.Receiver].
@@ -89,34 +103,65 @@ func (r *receiver) update(change func()) {
 	}
 }
 
-// poll receives and delivers up to n messages.
-func (r *receiver) poll(n int) (got int, err error) {
-	began := time.Now()
-	patience := pollWait
-	if !r.working.Load() { // learn soon whether the remote works
-		patience = minEmptyPoll
+// retry repeats a call until it succeeds or the receiver ends. Ending the receiver instead would abandon the messages of
+// its other calls, and the remote would count those deliveries as failed.
+func (r *receiver) retry(call func() error) error {
+	for delay := minRetry; ; delay = min(2*delay, maxRetry) {
+		err := call()
+		if err == nil {
+			if !r.working.Swap(true) {
+				r.o.Working()
+			}
+			return nil
+		}
+		if r.ctx.Err() != nil {
+			return err
+		}
+		r.o.Retrying(err)
+		r.working.Store(false)
+		if !wait.For(r.ctx.Done(), delay/2+rand.N(delay/2)) {
+			return err
+		}
 	}
-	out, err := r.conn.client.ReceiveMessage(r.ctx, &sqs.ReceiveMessageInput{
+}
+
+// receive asks for up to n messages until the remote responds. It also returns when the successful request began.
+func (r *receiver) receive(n int) (out *sqs.ReceiveMessageOutput, began time.Time, err error) {
+	in := &sqs.ReceiveMessageInput{
 		QueueUrl:                    r.queue,
 		MaxNumberOfMessages:         int32(n),
-		WaitTimeSeconds:             int32(patience / time.Second),
 		MessageAttributeNames:       []string{"All"},
 		MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameAll},
 		VisibilityTimeout:           r.conn.visibility.Load(),
+	}
+	if strings.HasSuffix(r.o.Address, ".fifo") { // a retry then gets the messages of a lost response
+		in.ReceiveRequestAttemptId = aws.String(core.NewMessageID().String())
+	}
+	err = r.retry(func() (err error) {
+		began = time.Now()
+		in.WaitTimeSeconds = int32(pollWait / time.Second)
+		if !r.working.Load() { // learn soon whether the remote works
+			in.WaitTimeSeconds = int32(minEmptyPoll / time.Second)
+		}
+		out, err = r.conn.client.ReceiveMessage(r.ctx, in)
+		if err == nil && len(out.Messages) > n {
+			return fmt.Errorf("the remote returned %d messages instead of at most %d", len(out.Messages), n)
+		}
+		return err
 	})
+	return out, began, err
+}
+
+// poll receives and delivers up to n messages.
+func (r *receiver) poll(n int) (got int, err error) {
+	out, began, err := r.receive(n)
 	if err != nil {
 		return 0, err
-	}
-	if len(out.Messages) > n {
-		return 0, fmt.Errorf("the remote returned %d messages instead of at most %d", len(out.Messages), n)
 	}
 	if took := time.Since(began); took > slowPoll && len(out.Messages) > 0 {
 		// A message that becomes visible during each download might never be deleted.
 		r.conn.visibility.Store(int32(min(2*took, maxVisibility) / time.Second))
 		r.update(func() { r.settling = true })
-	}
-	if !r.working.Swap(true) {
-		r.o.Working()
 	}
 	if len(out.Messages) == 0 {
 		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
@@ -129,6 +174,11 @@ func (r *receiver) poll(n int) (got int, err error) {
 			size = size + in.Bytes
 		}
 	}
+	r.update(func() {
+		for i := range batch {
+			r.held[batch[i].Token.(*string)] = time.Now()
+		}
+	})
 	r.conn.account.Add(size) // Deliver may block for a long time
 	defer r.conn.account.Add(-size)
 	for i := 0; i < len(batch) && err == nil; i++ {
@@ -187,33 +237,74 @@ func convert(from *types.Message) driver.Incoming {
 // Accept implements [driver.Receiver].
 func (r *receiver) Accept(batch []driver.Incoming) error {
 	for part := range slices.Chunk(batch, maxBatch) {
-		in := &sqs.DeleteMessageBatchInput{QueueUrl: r.queue}
-		for i, m := range part {
-			in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{
-				Id:            aws.String(strconv.Itoa(i)),
-				ReceiptHandle: m.Token.(*string),
-			})
+		receipts := make([]*string, len(part))
+		for i := range part {
+			receipts[i] = part[i].Token.(*string)
 		}
 		r.requests.Go(func() {
-			if err := r.delete(in); err != nil {
-				r.fail(err)
-			}
-			r.update(func() { r.taken -= len(in.Entries) })
+			r.delete(receipts)
+			r.update(func() {
+				r.taken -= len(receipts)
+				for _, receipt := range receipts {
+					delete(r.held, receipt)
+				}
+			})
 		})
 	}
 	return nil
 }
 
-func (r *receiver) delete(in *sqs.DeleteMessageBatchInput) error {
+// delete deletes messages. It gives up on one only if the remote refuses its receipt, or the receiver ends.
+func (r *receiver) delete(receipts []*string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	defer context.AfterFunc(r.ctx, func() { time.AfterFunc(deleteGrace, cancel) })()
-	out, err := r.conn.client.DeleteMessageBatch(ctx, in)
-	if err == nil && len(out.Failed) > 0 {
-		err = fmt.Errorf("the remote did not delete a message, which will arrive again: %.100s",
-			aws.ToString(out.Failed[0].Code))
+	in := &sqs.DeleteMessageBatchInput{QueueUrl: r.queue}
+	for i, receipt := range receipts {
+		in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{
+			Id:            aws.String(strconv.Itoa(i)),
+			ReceiptHandle: receipt,
+		})
 	}
-	return err
+	_ = r.retry(func() error {
+		if len(in.Entries) == 0 { // repeating would not help the messages that failed
+			return nil
+		}
+		out, err := r.conn.client.DeleteMessageBatch(ctx, in)
+		if err != nil || len(out.Failed) == 0 {
+			return err
+		}
+		in.Entries = slices.DeleteFunc(in.Entries, func(e types.DeleteMessageBatchRequestEntry) bool {
+			return !slices.ContainsFunc(out.Failed, func(f types.BatchResultErrorEntry) bool {
+				return aws.ToString(f.Id) == *e.Id && !f.SenderFault
+			})
+		})
+		return fmt.Errorf("the remote did not delete a message, which may arrive again: %.100s",
+			aws.ToString(out.Failed[0].Code))
+	})
+}
+
+// keepInvisible extends the visibility timeout of the messages that wait, as for a full local queue, until the receiver ends.
+func (r *receiver) keepInvisible() {
+	for wait.For(r.ctx.Done(), extendInterval) {
+		var entries []types.ChangeMessageVisibilityBatchRequestEntry
+		r.mu.Lock()
+		for receipt, since := range r.held {
+			if time.Since(since) >= extendInterval {
+				entries = append(entries, types.ChangeMessageVisibilityBatchRequestEntry{
+					Id:                aws.String(strconv.Itoa(len(entries))),
+					ReceiptHandle:     receipt,
+					VisibilityTimeout: r.conn.visibility.Load(),
+				})
+			}
+		}
+		r.mu.Unlock()
+		for part := range slices.Chunk(entries, maxBatch) {
+			// The next round repeats a call that fails. At worst, the messages arrive twice.
+			_, _ = r.conn.client.ChangeMessageVisibilityBatch(r.ctx,
+				&sqs.ChangeMessageVisibilityBatchInput{QueueUrl: r.queue, Entries: part})
+		}
+	}
 }
 
 // Close implements [driver.Receiver]. The messages that have not been accepted return after their visibility timeout.

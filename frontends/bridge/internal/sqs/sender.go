@@ -96,8 +96,10 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 	e.done = m.Done
 	e.MessageBody = aws.String(string(body))
 	e.MessageAttributes = map[string]types.MessageAttributeValue{}
-	if s.fifo {
+	if len(m.Group) > 0 { // a standard queue uses it for fairness
 		e.MessageGroupId = aws.String(string(m.Group))
+	}
+	if s.fifo {
 		e.MessageDeduplicationId = &m.Key
 	}
 	for a := range m.Attributes {
@@ -151,12 +153,23 @@ func (s *sender) send(entries []entry) {
 			return
 		}
 	}
+	var ungrouped []entry
 	for i, e := range entries {
-		if err != nil {
-			e.done(err)
-		} else {
-			e.done(entryResult(out, *in.Entries[i].Id))
+		result := err
+		if err == nil {
+			result = entryResult(out, *in.Entries[i].Id)
 		}
+		// SQS accepts fewer names than this broker, and older compatible servers allow groups only in FIFO queues.
+		groupIsOptional := e.MessageGroupId != nil && e.MessageDeduplicationId == nil
+		if groupIsOptional && errors.Is(result, driver.ErrPoison) {
+			e.MessageGroupId = nil
+			ungrouped = append(ungrouped, e)
+		} else {
+			e.done(result)
+		}
+	}
+	if ungrouped != nil {
+		s.send(ungrouped)
 	}
 }
 
