@@ -52,6 +52,22 @@ func TestMosquittoThatDropsMessagesShowsAsAGap(t *testing.T) {
 	})
 }
 
+func TestMosquittoThatGrantsOnlyQoS0ShowsAGapAfterARestart(t *testing.T) {
+	conformanceOnly(t)
+	server, err := servers.Mosquitto(t.Context(), t.TempDir(), servers.DebianMosquitto, "max_qos 0")
+	keepServer(t, server, err)
+	local := newSite(t)
+	for restarts := range int64(2) {
+		local.start(`bridge: {site: eu, remotes: [{name: far, urls: [%q], links: [{name: in, direction: in, topic: "t/#"}]}]}`,
+			remoteURL("mqtt", server.Addresses["mqtt"]))
+		link := local.awaitLinks(bridge.StateIdle)[0]
+		if link.Gaps != restarts || !strings.Contains(link.Warning, "only QoS 0") {
+			t.Errorf("status = %+v, want a warning and %d gaps", link, restarts)
+		}
+		local.node.Stop()
+	}
+}
+
 func (r mosquitto) testEachMessageOnce(t *testing.T) {
 	const n = 100
 	local := r.bridge(t, string(r), "once", "")

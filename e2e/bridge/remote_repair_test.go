@@ -266,3 +266,58 @@ func TestHubDoesNotUndoAClearWithAValueThatItNeverAcknowledged(t *testing.T) {
 		s.awaitBoth(want)
 	})
 }
+
+func TestHubThatRollsBackDoesNotUndoASitesChanges(t *testing.T) {
+	eachHub(t, func(t *testing.T, h *hub) {
+		s := h.connect("eu", "in", "out")
+		want := map[string]string{}
+		s.retain(1, want, "t/door", "open", "t/alarm", "on")
+		s.reconnect()
+		h.saveAndRestart()
+		s.retain(1, want, "t/door", "locked", "t/alarm", "")
+		h.crashAndRestart()
+		s.awaitBoth(want)
+		if log := s.node.Log.String(); !strings.Contains(log, "resolved a conflict") {
+			t.Errorf("the log does not mention the conflict:\n%s", log)
+		}
+
+		s.node.Kill()
+		h.crashAndRestart()
+		s.start("%s", s.config)
+		s.awaitBoth(want)
+	})
+}
+
+func TestHubsWritesDuringAnOutageWin(t *testing.T) {
+	eachHub(t, func(t *testing.T, h *hub) {
+		s := h.connect("eu", "in", "out")
+		want := map[string]string{}
+		for _, value := range []string{"open", "locked"} {
+			s.retain(1, want, "t/new", value, "t/queued", value)
+			retainAll(t, h.addr, 0, want, "t/sensor", value)
+			s.awaitBoth(want)
+		}
+		s.cut()
+		retainAll(t, h.addr, 0, want, "t/new", "ajar", "t/sensor", "open")
+		retainAll(t, h.addr, 1, want, "t/queued", "open")
+		s.reconnect()
+		s.awaitBoth(want)
+	})
+}
+
+func TestHubDoesNotUndoAClearAfterTheSiteRestarts(t *testing.T) {
+	eachHub(t, func(t *testing.T, h *hub) {
+		s := h.connect("eu", "in", "out")
+		s.reconnect()
+		s.proxy.DropResponses()
+		want := map[string]string{}
+		retainAll(t, s.addrs["mqtt"], 1, want, "t/a", "unconfirmed")
+		awaitRetained(t, h.addr, "t/#", want)
+		s.cut()
+		retainAll(t, s.addrs["mqtt"], 1, want, "t/a", "")
+		s.node.Kill()
+		s.start("%s", s.config)
+		s.reconnect()
+		s.awaitBoth(want)
+	})
+}

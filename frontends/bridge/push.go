@@ -198,7 +198,7 @@ func (p *pusher) pushCleared(ctx context.Context, page []*agreement) error {
 		switch {
 		case state.local != nil || state.agreed == nil:
 		case state.agreed.hasAside(): // the remote has a newer value, which wins against a clear
-		case state.agreed.expired(s.broker.Now()): // the remote's copy expires by itself
+		case expired(state.agreed.ExpiresAt, s.broker.Now()): // the remote's copy expires by itself
 			s.agreements.confirm(topics, nil)
 		default:
 			p.add(core.Message{

@@ -34,6 +34,12 @@ const (
 // topicPair holds the two names of a topic.
 type topicPair struct{ local, remote string }
 
+// key returns the pair's part of a record's name. Topics can be too long for one.
+func (p topicPair) key() string {
+	sum := xxh3.HashString128(p.local + "\x00" + p.remote).Bytes()
+	return hex.EncodeToString(sum[:])
+}
+
 // topicPair returns both names of one of the link's local topics.
 func (l *link) topicPair(local string) topicPair {
 	remote, _ := l.toRemote(local)
@@ -66,10 +72,8 @@ type agreedValue struct {
 	_         bool           // unused, but part of the stored form
 }
 
-// expired reports whether the message's time to live explains why it is gone.
-func (a *agreement) expired(now int64) bool {
-	return a.ExpiresAt != 0 && a.ExpiresAt <= now+expiryTolerance
-}
+// expired reports whether a message's expiry time, which may be 0, explains why it is gone.
+func expired(expiresAt, now int64) bool { return expiresAt != 0 && expiresAt <= now+expiryTolerance }
 
 func (a *agreement) encode() []byte {
 	b, _ := binary.Append(nil, binary.BigEndian, a.agreedValue) // the type has a fixed size
@@ -107,8 +111,17 @@ func expiresBefore(a, b int64) bool { return a != 0 && b > a+expiryTolerance }
 
 // retainedState is what the broker knows about a topic. Each field is nil if there is no such thing.
 type retainedState struct {
-	local  *localValue
-	agreed *agreement
+	local   *localValue
+	agreed  *agreement
+	history *history // every two-way topic has one
+}
+
+// agreedHash returns the hash of the agreed payload, or 0.
+func (t retainedState) agreedHash() uint64 {
+	if t.agreed == nil {
+		return 0
+	}
+	return t.agreed.Hash
 }
 
 // unsent reports whether the local message has yet to reach the remote.
@@ -163,7 +176,7 @@ func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool
 		return verdictAgree
 	case localWins, t.local != nil && t.agreed != nil && t.agreed.Refused:
 		return verdictIgnore
-	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now):
+	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !expired(t.agreed.ExpiresAt, now):
 		// It was cleared here.
 		return verdictIgnore
 	case withdrawn:
@@ -181,17 +194,11 @@ type agreements struct {
 	mu sync.Mutex
 	// confirmed holds the agreements that the remote's confirmations have made, until they are stored. Nil removes one.
 	confirmed map[topicPair]*agreement
-	// unconfirmed holds, in order, the messages that have been sent since the last one that the remote confirmed.
-	unconfirmed map[topicPair][]agreedValue
 }
 
 func (a *agreements) prefix() string { return a.session.recordName("retained/") }
 
-// name returns the name of a record. Topics can be too long for one.
-func (a *agreements) name(topics topicPair) string {
-	sum := xxh3.HashString128(topics.local + "\x00" + topics.remote).Bytes()
-	return a.prefix() + hex.EncodeToString(sum[:])
-}
+func (a *agreements) name(topics topicPair) string { return a.prefix() + topics.key() }
 
 // put makes a transaction store an agreement, or remove it if it is nil.
 func (a *agreements) put(tx *core.Tx, topics topicPair, agreed *agreement) error {
@@ -210,40 +217,6 @@ func (a *agreements) confirm(topics topicPair, agreed *agreement) {
 	}
 	a.confirmed[topics] = agreed
 	wait.Signal(a.wake)
-}
-
-// sending notes a message that the remote may get without confirming it. Call the result once it is confirmed.
-func (a *agreements) sending(topics topicPair, sent agreedValue) (confirmed func()) {
-	isSent := func(v agreedValue) bool { return v.ID == sent.ID }
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.unconfirmed == nil {
-		a.unconfirmed = map[topicPair][]agreedValue{}
-	}
-	if !slices.ContainsFunc(a.unconfirmed[topics], isSent) {
-		a.unconfirmed[topics] = append(a.unconfirmed[topics], sent)
-	}
-	return func() {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		values := a.unconfirmed[topics]
-		a.unconfirmed[topics] = values[slices.IndexFunc(values, isSent)+1:]
-		if len(a.unconfirmed[topics]) == 0 {
-			delete(a.unconfirmed, topics)
-		}
-	}
-}
-
-// findUnconfirmed returns the agreement that a lost confirmation of the given payload would have made, or nil.
-func (a *agreements) findUnconfirmed(topics topicPair, hash uint64) *agreement {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, v := range a.unconfirmed[topics] {
-		if v.Hash == hash {
-			return &agreement{topics: topics, agreedValue: v}
-		}
-	}
-	return nil
 }
 
 // run stores the confirmed agreements until ctx ends or that fails.
@@ -321,6 +294,9 @@ func (a *agreements) readOne(ctx context.Context, topics topicPair) (state retai
 	value, err := s.client.Record(ctx, a.name(topics))
 	if value != nil {
 		state.agreed, err = decodeAgreement(value)
+	}
+	if err == nil && s.twoWay(topics) {
+		state.history, err = a.readHistory(ctx, topics)
 	}
 	if err != nil {
 		return state, err
@@ -484,6 +460,10 @@ func (a *agreements) apply(
 	if verdict == verdictRetain || !next.agreed.equal(states[topics].agreed) {
 		err = a.put(tx, topics, next.agreed)
 	}
+	if verdict == verdictRetain && next.history != nil && err == nil {
+		change := latestChange{StoredAt: a.session.broker.Now()}
+		err = next.history.add(tx, a.historyName(topics), change, states[topics].agreedHash())
+	}
 	states[topics] = next
 	return verdict == verdictRetain || verdict == verdictDeliver, err
 }
@@ -505,11 +485,16 @@ func (s *session) remoteValue(in *driver.Incoming) agreedValue {
 func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incoming) (verdict, retainedState) {
 	remote := s.remoteValue(m)
 	clears := len(m.Message.Body) == 0
-	if m.Replayed && !clears && state.local == nil {
-		// This site's own value must not undo the clear that followed it.
-		state.agreed = cmp.Or(s.agreements.findUnconfirmed(topics, remote.Hash), state.agreed)
+	forwarder := s.forwarder(topics, nil)
+	verdict := state.judge(m, remote, forwarder != nil, s.broker.Now())
+	if verdict == verdictRetain && state.rolledBack(m, remote.Hash, s.broker.Now()) {
+		// The agreement is not from this connection, so the pusher sends the local value or clear again.
+		verdict = verdictIgnore
+		forwarder.status.conflict(topics.local)
+		if state.local == nil {
+			state.agreed = &agreement{topics: topics, agreedValue: remote}
+		}
 	}
-	verdict := state.judge(m, remote, s.forwarder(topics, nil) != nil, s.broker.Now())
 	agreed := agreement{topics: topics, agreedValue: remote}
 	if m.ParkedAt != 0 && state.agreed.hasAside() && state.agreed.aside.ID != remote.ID {
 		// A later message is still set aside.
@@ -577,6 +562,9 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 			m.Done(errSkipped)
 		}
 	}
+	if err := r.agreements.recordSending(r.ctx, send); err != nil {
+		return fmt.Errorf("store the history of retained messages: %w", err)
+	}
 	return r.Sender.Send(send)
 }
 
@@ -616,7 +604,6 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 	if isCopy(m) {
 		m.DedupID = nil
 	}
-	confirmed := r.agreements.sending(topics, agreed.agreedValue)
 	if len(m.Body) == 0 {
 		agreed = nil
 	}
@@ -629,7 +616,6 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 				agreed.Refused = poison
 			}
 			r.agreements.confirm(topics, agreed)
-			confirmed()
 		}
 		done(err)
 	}

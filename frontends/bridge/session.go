@@ -47,6 +47,8 @@ type session struct {
 type sessionRecord struct {
 	// Subscriptions lists the filters that the session may have, so that those which are no longer needed can be removed.
 	Subscriptions []string `json:"subscriptions"`
+	// Downgraded lists the filters to which the remote has granted QoS 0 instead of 1.
+	Downgraded []string `json:"downgraded,omitempty"`
 	// Bindings is a hash of the outgoing links' names and filters, which have been in effect since BoundAt.
 	Bindings uint64 `json:"bindings"`
 	BoundAt  int64  `json:"bound_at"`
@@ -147,7 +149,9 @@ func (s *session) begin(ctx context.Context, c *connection) {
 	for _, l := range s.links {
 		c.mayStart[l] = make(chan struct{})
 	}
-	if !c.Conn.(driver.Session).Resumed() {
+	if c.Conn.(driver.Session).Resumed() {
+		s.reportDowngraded()
+	} else {
 		s.reportLostSession()
 	}
 	s.epoch.Store(rand.Uint32())
@@ -169,6 +173,16 @@ func (s *session) end(ctx context.Context) {
 	}
 	_ = s.agreements.flush(ctx) // after a failure, the messages are sent again
 	s.publishState(ctx, "0")
+}
+
+// reportDowngraded reports a gap for the incoming links whose subscriptions had QoS 0 against their will.
+func (s *session) reportDowngraded() {
+	for _, l := range s.links {
+		if l.incoming() && l.maxQoS() > 0 && slices.Contains(s.stored().Downgraded, l.remoteFilter()) {
+			l.status.miss(fmt.Errorf("%w, so it has kept no messages while the bridge was disconnected",
+				driver.ErrDowngraded))
+		}
+	}
 }
 
 // reportLostSession reports a gap for the incoming links, if they have subscribed before.
@@ -240,6 +254,11 @@ func (s *session) crosses(local, remote string) bool {
 	return local != s.remote.StateTopic && remote != s.dialer.StateTopic && !isAdvisory(local)
 }
 
+// receives reports whether an incoming link moves a topic.
+func (s *session) receives(topics topicPair) bool {
+	return slices.ContainsFunc(s.links, func(l *link) bool { return l.incoming() && l.moves(topics) })
+}
+
 // forwarder returns the outgoing link that sends a message to the remote's name of its topic, or nil. Of several links whose
 // filters overlap, that is the first with the highest QoS. A nil message stands for one that a local client has published.
 func (s *session) forwarder(topics topicPair, m *core.Stored) (best *link) {
@@ -273,8 +292,7 @@ func (l *link) route(m *driver.Outgoing) error {
 		return errSkipped // it was meant for an earlier connection
 	}
 	topics := topicPair{topic, m.To}
-	receivesTopic := func(l *link) bool { return l.incoming() && l.moves(topics) }
-	if m.Retain() && !l.passes(&m.Stored) && !slices.ContainsFunc(s.links, receivesTopic) {
+	if m.Retain() && !l.passes(&m.Stored) && !s.receives(topics) {
 		s.agreements.confirm(topics, nil) // another bridge has taken over the topic, perhaps the remote's own
 	}
 	// Before BoundAt, the other link may not have collected the message.

@@ -144,6 +144,14 @@ func (s *status) deadLettered(err error) {
 	s.recordLocked("bridge link dead-lettered a message", err)
 }
 
+// conflict records that the remote has returned to an earlier retained message.
+func (s *status) conflict(topic string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recordLocked("bridge link resolved a conflict", fmt.Errorf("the remote has an earlier retained value of "+
+		"the topic %.300q, which this site has replaced or cleared; sending that change again", topic))
+}
+
 // miss records that the link has missed messages, or may have.
 func (s *status) miss(reason error) {
 	s.mu.Lock()

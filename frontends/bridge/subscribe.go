@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -9,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/bridge/internal/driver"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // subscriber makes the subscriptions of one connection to an MQTT remote.
@@ -16,7 +18,7 @@ type subscriber struct {
 	*session
 	conn *connection
 	peer driver.Session
-	// changing is held while the session's subscriptions differ from the links' filters.
+	// changing is held while the session's subscriptions differ from the links' filters, and to update its record.
 	changing sync.Mutex
 }
 
@@ -52,6 +54,15 @@ func (s *session) run(ctx context.Context, c *connection) {
 	}
 	if err := sub.tidy(ctx); err != nil {
 		c.fail(err)
+		return
+	}
+	for _, done := range pulled { // the replays need the histories, however long the outage was
+		<-done
+	}
+	for more := true; more; more = wait.For(ctx.Done(), historyPruneInterval) {
+		if err := s.agreements.pruneHistories(ctx); err != nil {
+			c.fail(err)
+		}
 	}
 }
 
@@ -112,7 +123,7 @@ func (s *subscriber) runIncoming(ctx context.Context, l *link, responded, finish
 		refusals, err := s.peer.Subscribe(ctx, l.subscription())
 		responded()
 		if err == nil {
-			err = refusals[0]
+			err = s.noteResponse(ctx, l, refusals[0])
 		}
 		if err == nil {
 			l.status.subscribed()
@@ -128,6 +139,29 @@ func (s *subscriber) runIncoming(ctx context.Context, l *link, responded, finish
 			return
 		}
 	}
+}
+
+// noteResponse records whether the remote has downgraded a link's subscription. It returns any other refusal.
+func (s *subscriber) noteResponse(ctx context.Context, l *link, refusal error) error {
+	downgraded := errors.Is(refusal, driver.ErrDowngraded)
+	if downgraded {
+		l.status.setWarning(refusal.Error() + ", so the link misses messages while it is disconnected; " +
+			"allow QoS 1 at the remote, or set qos: 0 on the link")
+	} else if refusal != nil {
+		return refusal
+	}
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	filter := l.remoteFilter()
+	if downgraded == slices.Contains(s.stored().Downgraded, filter) {
+		return nil
+	}
+	return s.update(ctx, func(r *sessionRecord) {
+		r.Downgraded = slices.DeleteFunc(slices.Clone(r.Downgraded), func(f string) bool { return f == filter })
+		if downgraded {
+			r.Downgraded = append(r.Downgraded, filter)
+		}
+	})
 }
 
 // runOutgoing lets a link start, and sends the retained messages that the remote lacks, once the incoming links for the same

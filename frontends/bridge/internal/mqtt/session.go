@@ -44,7 +44,7 @@ func (c *conn) Subscribe(ctx context.Context, subscriptions ...driver.Subscripti
 		}
 		select {
 		case response := <-responses[i]:
-			refusals[i] = subscribeResult(response)
+			refusals[i] = subscribeResult(response, subscriptions[i].QoS)
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}
@@ -52,7 +52,7 @@ func (c *conn) Subscribe(ctx context.Context, subscriptions ...driver.Subscripti
 	return refusals, nil
 }
 
-func subscribeResult(response *packets.ControlPacket) error {
+func subscribeResult(response *packets.ControlPacket, qos byte) error {
 	ack, ok := response.Content.(*packets.Suback)
 	switch {
 	case !ok || len(ack.Reasons) != 1:
@@ -60,6 +60,8 @@ func subscribeResult(response *packets.ControlPacket) error {
 	case ack.Reasons[0] >= firstFailure:
 		return fmt.Errorf("the remote refused the subscription: %s",
 			reason(ack.Reasons[0], ack.Properties.ReasonString))
+	case ack.Reasons[0] < qos:
+		return driver.ErrDowngraded
 	}
 	return nil
 }
