@@ -24,6 +24,10 @@ type accessState struct {
 	keys     keyOwners
 	enforced sync.Map // the set of kinds for which enforces is true
 
+	secured       atomic.Bool // see secure
+	withoutLogins sync.Map    // the *frontends.Listener of each name that guardWithoutLogins guards
+	localToken    localToken
+
 	mu          sync.Mutex               // held during a change
 	admin       configs.Admin            // the node's own settings
 	credentials map[definitions.Key]bool // the users and access keys that are in effect
@@ -60,12 +64,16 @@ func (a *accessState) ACL() *access.Policy { return a.acl.Load() }
 func (a *accessState) Quotas() *quota.Policy { return a.quotas.policy.Load() }
 
 // Listed implements core.Users.
-func (a *accessState) Listed(name string) bool { return a.node.plugins.HasUser(name) }
+func (a *accessState) Listed(name string) bool {
+	return a.node.plugins.HasUser(name) || a.keys.count(name) > 0
+}
 
-// Removed implements core.Users. A user with an access key still exists, and a node that lists no users treats none as
-// removed.
-func (a *accessState) Removed(name string) bool {
-	return !a.Listed(name) && a.keys.count(name) == 0 && a.node.plugins.ListsUsers()
+// Removed implements core.Users. A node that lists no users treats none as removed.
+func (a *accessState) Removed(name string) bool { return !a.Listed(name) && a.listsUsers() }
+
+// listsUsers reports whether the node checks passwords or access keys.
+func (a *accessState) listsUsers() bool {
+	return a.node.plugins.ListsUsers() || a.enforces(definitions.KindAccessKey)
 }
 
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
@@ -82,6 +90,7 @@ func (a *accessState) apply(changed []definitions.Entry) {
 		}
 	}
 	a.applyKinds(byKind)
+	a.localToken.update(a.node)
 }
 
 // applyKinds applies and enforces each kind whose list is not nil.
@@ -93,16 +102,18 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	// Old secrets are revoked first, so that they gain no permissions. New users and secrets are added last, so
 	// that none is logged in with the old permissions, or without its deny rules and quotas.
 	rightsChange := byKind[definitions.KindPermission] != nil || byKind[definitions.KindRole] != nil
-	credentials := []definitions.Kind{definitions.KindAccessKey, definitions.KindUser}
+	if byKind[definitions.KindUser] != nil || byKind[definitions.KindAccessKey] != nil {
+		a.secure()
+	}
 	a.keys.begin(byKind[definitions.KindAccessKey])
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
-	for _, kind := range credentials {
+	for _, kind := range credentialKinds {
 		a.revokeCredentials(kind, byKind[kind], rightsChange, &due)
 	}
 	a.setPermissions(byKind[definitions.KindPermission], &due)
 	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
 	a.setRoles(byKind[definitions.KindRole])
-	for _, kind := range credentials {
+	for _, kind := range credentialKinds {
 		a.putCredentials(kind, byKind[kind], &due)
 	}
 	a.keys.finish(byKind[definitions.KindAccessKey])
@@ -254,6 +265,7 @@ func (a *accessState) setRoles(entries []definitions.Entry) {
 
 // setAdmin applies the node's own admin settings, such as its tokens. Roles come only from the definitions.
 func (a *accessState) setAdmin(c configs.Admin) {
+	defer a.localToken.update(a.node)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.admin = c

@@ -101,7 +101,7 @@ func (p *accessPlan) has(kind definitions.Kind, name string) bool {
 // effects says what the changes would turn on, lock out or stop. Only a change that takes access away examines the stored
 // subscriptions, rules and delayed topic messages, until ctx ends.
 func (p *accessPlan) effects(ctx context.Context) []string {
-	effects := append(p.switchedOn(), p.lockout()...)
+	effects := slices.Concat(p.switchedOn(), p.securingEffects(ctx), p.lockout())
 	shared, restricts := p.restrictedSections()
 	if len(shared) > 0 {
 		effects = append(effects, "the change takes permissions from clients that rely on "+strings.Join(shared, ", "))
@@ -111,15 +111,8 @@ func (p *accessPlan) effects(ctx context.Context) []string {
 	if takesAccess := restricts || revokes; !takesAccess || t == nil {
 		return effects
 	}
-	// Removing a user's last key stops something only in the rare case that the user once had a password.
-	onlyKeys := len(p.byKind[definitions.KindAccessKey]) == len(p.byKey)
-	if onlyKeys {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, briefEffectsWait)
-		defer cancel()
-	}
 	stopped, err := t.engine.FindStopped(ctx, change)
-	return append(effects, stoppedEffects(stopped, err == nil || onlyKeys)...)
+	return append(effects, stoppedEffects(stopped, err == nil)...)
 }
 
 // removalEffects is like accessPlan.effects for changes that remove a user with a password. With the same scan, it finds
@@ -171,15 +164,14 @@ func (p *accessPlan) switchedOn() (effects []string) {
 	add(definitions.KindUser, a.node.plugins.AuthRequired(),
 		"the first user turns on authentication: "+
 			"STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
-	if len(effects) > 0 {
-		effects = append(effects, "clients that log in cannot resume the sessions and durable subscriptions that "+
-			"they made without a login; drain those first, and delete them afterward with 'broker session rm'")
+	if len(effects) > 0 && a.node.config.Dev { // otherwise, see securingEffects
+		effects = append(effects, anonymousSessionsEffect)
 	}
 	add(definitions.KindAccessKey, a.enforces(definitions.KindAccessKey),
 		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
 	add(definitions.KindPermission, a.enforces(definitions.KindPermission),
 		"the first permission turns on the ACL: every client is denied whatever no permission grants")
-	if p.requiresAdminLogin() && !a.enforces(definitions.KindRole) {
+	if p.requiresAdminLogin() && !a.checksAdminLogins() {
 		effects = append(effects,
 			"the first role or token turns on admin authentication: the admin API and the console require a login; "+
 				"the check stays on even if you remove the last role")
@@ -231,7 +223,7 @@ func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 		}
 	}
 	revokes = p.added[definitions.KindDisabled]
-	listsUsers := p.current.node.plugins.ListsUsers()
+	listsUsers := p.current.listsUsers()
 	for name, gained := range gainedKeys {
 		change.Removed[name] = listsUsers && !p.has(definitions.KindUser, name) && keys.count(name)+gained <= 0
 		revokes = revokes || change.Removed[name]
@@ -271,18 +263,22 @@ func (p *accessPlan) locksOut() bool {
 }
 
 func (p *accessPlan) requiresAdminLogin() bool {
-	return p.current.enforces(definitions.KindRole) || p.added[definitions.KindRole] || len(p.admin.Tokens) > 0
+	return p.current.checksAdminLogins() || p.added[definitions.KindRole] || len(p.admin.Tokens) > 0
 }
 
 // hasAdmin reports whether anyone can use this node's admin API with the admin role.
 func (p *accessPlan) hasAdmin() bool {
-	hasToken := slices.ContainsFunc(p.admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" })
-	if hasToken || !p.requiresAdminLogin() {
+	if hasAdminToken(p.admin) || p.current.localToken.exists() || !p.requiresAdminLogin() {
 		return true
 	}
+	return p.hasAdminUser(func(string) bool { return false })
+}
+
+// hasAdminUser reports whether a subject that is not ignored has the admin role and can log in.
+func (p *accessPlan) hasAdminUser(ignore func(subject string) bool) bool {
 	currentRoles := p.current.node.definitions.List(definitions.KindRole)
 	for _, e := range slices.Concat(p.byKind[definitions.KindRole], currentRoles) {
-		if definitions.Decode[definitions.Role](p.get(e.Kind, e.Name)).Role != "admin" {
+		if definitions.Decode[definitions.Role](p.get(e.Kind, e.Name)).Role != "admin" || ignore(e.Name) {
 			continue
 		}
 		if p.canLogIn(e.Name) || p.hasMember(e.Name) {

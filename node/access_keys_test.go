@@ -79,7 +79,7 @@ const publishEvent = "Publish&Version=2010-03-31&Message=x&TopicArn=" + topicPre
 
 func TestSubscriptionsAndRedrivePoliciesOutliveTheirKey(t *testing.T) {
 	n := run(t, broker.Set("queues", "{dead: {}}"))
-	applyOps(t, n, userOp(t, "other", ""), userKeyOp("k1", ""), userKeyOp("k2", ""))
+	applyOps(t, n, userOp(t, "other", ""), userKeyOp("k1", "ann"), userKeyOp("k2", "ann"))
 	subscribeWithKey(t, n, "k1")
 	policy := url.QueryEscape(`{"maxReceiveCount":1,"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:dead"}`)
 	const queue = "&QueueUrl=/000000000000/billing"

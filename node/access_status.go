@@ -15,10 +15,10 @@ func (a *accessState) checks() *adminapi.Checks {
 		return nil
 	}
 	return &adminapi.Checks{
-		Logins:         n.plugins.AuthRequired(),
-		AccessKeys:     a.enforces(definitions.KindAccessKey),
+		Logins:         a.requiresLogin(),
+		AccessKeys:     a.enforces(definitions.KindAccessKey) || a.secured.Load(),
 		ACL:            a.enforces(definitions.KindPermission),
-		AdminLogins:    a.enforces(definitions.KindRole),
+		AdminLogins:    a.checksAdminLogins(),
 		AllowAnonymous: anonymousListeners(n.config),
 	}
 }
@@ -32,9 +32,9 @@ func (a *accessState) servesSQS() bool {
 // anonymousClients names clients that are admitted without a user, or returns "" if there are none.
 func (a *accessState) anonymousClients() string {
 	switch {
-	case !a.node.plugins.AuthRequired():
+	case !a.requiresLogin():
 		return "while logins are off, clients without an access key or a certificate"
-	case a.servesSQS() && !a.enforces(definitions.KindAccessKey):
+	case a.servesSQS() && !a.enforces(definitions.KindAccessKey) && !a.secured.Load():
 		return "while access keys are off, SQS and SNS clients"
 	case len(anonymousListeners(a.node.config)) > 0:
 		return "with allow_anonymous, clients without credentials"

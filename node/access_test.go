@@ -113,14 +113,15 @@ func TestOldSecretOfAnUnconnectedUserDoesNotGetNewPermissions(t *testing.T) {
 		_, err := signingClient(n, "us-east-1", "ci", secret, "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("secret")})
 		return err
 	}
-	// The first user ends anonymous connections, at a point in the edit when the permissions have changed.
+	// The first user ends the connections of unchecked names, at a point in the edit when the permissions have changed.
 	onClose := func(_ []string, a slog.Attr) slog.Attr {
 		if a.Value.String() == "connection closed" && !checked.Swap(true) && create("old") == nil {
 			t.Error("the old secret got the new permissions")
 		}
 		return a
 	}
-	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))))
+	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))),
+		broker.Set("listeners", "{stomp: {allow_anonymous: true, identity: name}}"))
 	applyOps(t, n, keyOp("ci", "old"), rulesOp("user:ci", "queue read public"))
 	anonymous := stompAs(t, n, "anyone", "")
 	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:ci", "queue all secret"), userOp(t, "ann", "p"))

@@ -79,6 +79,7 @@ func (n *Node) openAdmin() (err error) {
 			anonymous:   func() bool { return !c.Admin.AuthRequired() && !n.admission.requiresAdminLogin() },
 			downloading: make(chan struct{}, 1),
 			definitions: n.definitions,
+			securing:    n.securingKinds(),
 		}
 	}
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
@@ -130,8 +131,7 @@ func adminWarnings(c configs.Config) (warnings []string) {
 				"the admin API has no authentication: anyone who can reach "+addr+" has full access; set admin.roles")
 		}
 	}
-	hasAdminToken := slices.ContainsFunc(c.Admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" })
-	if c.Clustered() && c.Admin.AuthRequired() && !hasAdminToken {
+	if c.Clustered() && c.Admin.AuthRequired() && !hasAdminToken(c.Admin) {
 		warnings = append(warnings, noAdminToken)
 	}
 	return warnings
@@ -141,6 +141,7 @@ func adminWarnings(c configs.Config) (warnings []string) {
 // failure shuts the node down, and the stop function returns that error.
 func (n *Node) serveAdmin() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
+	n.access.localToken.setServing(n, true)
 	listeners := adminListeners(n.config.Admin)
 	errs := make([]error, len(listeners))
 	var wg sync.WaitGroup
@@ -162,6 +163,7 @@ func (n *Node) serveAdmin() (stop func() error) {
 	return func() error {
 		cancel()
 		wg.Wait()
+		n.access.localToken.setServing(n, false)
 		return errors.Join(errs...)
 	}
 }
@@ -171,7 +173,7 @@ func (n *Node) describe() (d adminapi.Node, err error) {
 		Version:   n.opts.Version,
 		Name:      n.config.Node.Name,
 		Listeners: n.addrs,
-		Users:     n.plugins.AuthRequired(),
+		Users:     n.access.requiresLogin(),
 		Checks:    n.access.checks(),
 	}
 	d.Warnings = append(n.clockWarnings(), n.warnings()...)

@@ -19,9 +19,9 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// securedFile is a file in a cluster node's data directory. If it is empty, it records that the cluster has admin roles, so
-// that a node that restarts without a quorum does not open its admin API. It contains securedUnknown on a node that began
-// with nothing but a database, until that node has the definitions.
+// securedFile is a file in a cluster node's data directory. If it is empty, it records that the cluster has credentials or
+// admin roles, so that a node that restarts without a quorum does not open its admin API. It contains securedUnknown on a
+// node that began with nothing but a database, until that node has the definitions.
 const (
 	securedFile    = "secured"
 	securedUnknown = "unknown\n"
@@ -47,7 +47,7 @@ func newAdmission(n *Node) *admission {
 	kinds := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission}
 	return &admission{
 		node:          n,
-		securesAdmin:  n.config.Admin.AuthRequired(),
+		securesAdmin:  n.config.Admin.AuthRequired() || slices.ContainsFunc(n.securingKinds(), inFiles),
 		securesAccess: slices.ContainsFunc(kinds, inFiles),
 	}
 }
@@ -69,19 +69,19 @@ func (a *admission) openDir(dir string) error {
 			return err
 		}
 	}
-	a.recordRoles(path)
+	a.recordSecured(path)
 	return nil
 }
 
-// recordRoles updates the securedFile at path whenever the definitions change, until they have roles.
-func (a *admission) recordRoles(path string) {
+// recordSecured updates the securedFile at path whenever the definitions change, until they require an admin login.
+func (a *admission) recordSecured(path string) {
 	saved := false
 	d := a.node.definitions
 	d.Subscribe(func([]definitions.Entry) {
 		var err error
 		switch {
 		case saved:
-		case d.Enforced(definitions.KindRole):
+		case slices.ContainsFunc(a.node.securingKinds(), d.Enforced):
 			err = fsync.ReplaceFile(path, nil)
 			saved = err == nil
 		case a.unknown && d.Seeded():
@@ -96,9 +96,9 @@ func (a *admission) recordRoles(path string) {
 // requiresAdminLogin implements admin.Options.RequireLogin.
 func (a *admission) requiresAdminLogin() bool {
 	if !a.node.definitions.Loaded() {
-		return a.securesAdmin || a.mayHaveRoles()
+		return a.securesAdmin || a.mayHaveRoles() || a.node.access.secured.Load()
 	}
-	return a.node.access.enforces(definitions.KindRole)
+	return a.node.access.checksAdminLogins()
 }
 
 // mayHaveRoles reports whether the store may be newer than what the securedFile said at startup.

@@ -48,6 +48,7 @@ type backups struct {
 	shard       int
 	log         *slog.Logger
 	status      func(context.Context) status.Cluster // used only if replicated
+	securing    []definitions.Kind                   // see Node.securingKinds
 	anonymous   func() bool                          // reports whether the admin API admits clients without a login; used only if replicated
 
 	downloading chan struct{} // allows one Download at a time, which bounds the disk space that downloads hold
@@ -168,7 +169,7 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 // checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure.
 //
 // A standby's store can be newer than its definitions. If the request was admitted without a login, checkpoint therefore
-// fails if the store has admin roles.
+// fails if the store requires one.
 func (b *backups) checkpoint(dir string, anonymous bool) error {
 	db := b.store.db.Load()
 	if db == nil {
@@ -187,7 +188,7 @@ func (b *backups) checkpoint(dir string, anonymous bool) error {
 	}
 	_, err := db.Checkpoint(dir)
 	if err == nil && anonymous {
-		err = checkNoRoles(records)
+		err = b.checkUnsecured(records)
 	}
 	if err == nil && b.replicated {
 		err = offline.MakeStandalone(dir, b.log)
@@ -198,8 +199,8 @@ func (b *backups) checkpoint(dir string, anonymous bool) error {
 	return err
 }
 
-func checkNoRoles(records definitions.Storage) error {
-	found, err := definitions.HasRoles(records)
+func (b *backups) checkUnsecured(records definitions.Storage) error {
+	found, err := definitions.HasAny(records, b.securing)
 	if found {
 		return fmt.Errorf("%w: the cluster requires a login, and this node has not loaded its users yet; "+
 			"back up another broker", admin.ErrClusterState)

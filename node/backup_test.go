@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/localtoken"
 	"github.com/leasemq/broker/internal/testing/tier"
 	internal "github.com/leasemq/broker/node"
 	"github.com/leasemq/broker/storage"
@@ -31,14 +32,10 @@ import (
 // backUp creates a named backup through the admin API.
 func backUp(t *testing.T, n *broker.Node, name string) adminapi.Backup {
 	t.Helper()
-	res, err := http.Post("http://"+n.Addr("admin")+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"`+name+`"}`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer res.Body.Close()
+	status, body := callAdmin(t, n, "POST", "/api/v1/backups", `{"name":"`+name+`"}`)
 	var b adminapi.Backup
-	if err := json.NewDecoder(res.Body).Decode(&b); err != nil || res.StatusCode != http.StatusCreated {
-		t.Fatalf("backup %s: status %d, %v; want 201", name, res.StatusCode, err)
+	if err := json.Unmarshal([]byte(body), &b); err != nil || status != http.StatusCreated {
+		t.Fatalf("backup %s: status %d, %v; want 201", name, status, err)
 	}
 	return b
 }
@@ -118,7 +115,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 	}
 }
 
-// callAdmin sends a request to the admin API and returns the response's status and body.
+// callAdmin sends a request to the admin API, with the local token if there is one, and returns the status and the body.
 func callAdmin(t testing.TB, n *broker.Node, method, path, body string) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.Addr("admin")+path, strings.NewReader(body))
@@ -126,7 +123,8 @@ func callAdmin(t testing.TB, n *broker.Node, method, path, body string) (int, st
 		t.Fatal(err)
 	}
 	req.Header.Set("Content-Type", "application/json")
-	res, err := http.DefaultClient.Do(req)
+	operator := http.Client{Transport: &localtoken.Transport{Next: http.DefaultClient.Transport}}
+	res, err := operator.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}

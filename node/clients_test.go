@@ -48,6 +48,10 @@ func dialWire(t *testing.T, address string) *wireClient {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return newWireClient(t, c)
+}
+
+func newWireClient(t *testing.T, c net.Conn) *wireClient {
 	t.Cleanup(func() { _ = c.Close() })
 	_ = c.SetDeadline(time.Now().Add(time.Minute))
 	return &wireClient{c, t, bufio.NewReader(c)}

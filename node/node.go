@@ -222,6 +222,9 @@ func (n *Node) open() (err error) {
 	if err := n.openAdmin(); err != nil {
 		return err
 	}
+	if n.access.Authenticates() {
+		n.access.secure()
+	}
 	n.access.setAdmin(n.config.Admin)
 	n.definitions.Subscribe(n.access.apply)
 	n.syncFiles()
@@ -270,7 +273,12 @@ func (n *Node) openPlugins() error {
 		Addrs:        n.allAddrs,
 		Brokers:      n.brokerAddresses,
 		Resetter:     &n.resetter,
-	}, pluginhost.Clients{Track: n.conns.track, Disabled: n.access.Disabled, PrepareAdminLogin: n.prepareAdminLogin})
+	}, pluginhost.Clients{
+		Track:             n.conns.track,
+		Disabled:          n.access.Disabled,
+		Secured:           n.access.secured.Load,
+		PrepareAdminLogin: n.prepareAdminLogin,
+	})
 }
 
 // serve runs the node until shutdown or failure, and then closes the node.

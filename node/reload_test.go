@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,7 +26,11 @@ import (
 // awaitHealth waits until the node is ready and its health details contain the text.
 func awaitHealth(t *testing.T, n *broker.Node, want string) {
 	t.Helper()
-	awaitAdmin(t, n, "/readyz?verbose", http.StatusOK, want)
+	_, token := localTokenOf(t, n) // without a login, the details name no files
+	eventually(t, "the health details contain "+want, func() bool {
+		status, body := get(t, "http://:"+url.QueryEscape(token)+"@"+n.Addr("admin")+"/readyz?verbose")
+		return status == http.StatusOK && strings.Contains(body, want)
+	})
 }
 
 func eventually(t *testing.T, what string, done func() bool) {
@@ -176,7 +181,7 @@ func TestMountedSecretsAreReloaded(t *testing.T) {
 	noError(t, os.WriteFile(file, []byte("unfinished: ["), 0o600))
 
 	v.update("tokens", tokens("short"))
-	awaitHealth(t, n, "needs attention: admin.tokens; see the log") // only an authenticated caller sees the path
+	awaitAdmin(t, n, "/readyz?verbose", 200, "needs attention: admin.tokens; see the log") // only an authenticated caller sees the path
 	if _, body := get(t, "http://ops:"+first+"@"+n.Addr("admin")+"/readyz?verbose"); !strings.Contains(body, v.path("tokens")+" is missing or invalid") {
 		t.Errorf("a monitor's health details do not name the file:\n%s", body)
 	}

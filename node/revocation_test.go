@@ -17,12 +17,12 @@ import (
 
 // publishPauser stops a message with the body "pause" before it is authorized, until resume is closed.
 type publishPauser struct {
-	*fake
+	named
 	paused, resume chan struct{}
 }
 
 func newPublishPauser() publishPauser {
-	return publishPauser{newFake("a"), make(chan struct{}), make(chan struct{})}
+	return publishPauser{"a", make(chan struct{}), make(chan struct{})}
 }
 
 func (p publishPauser) TracePublish(_ core.Principal, _ core.Target, m *core.Message) func(error) {

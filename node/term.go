@@ -180,6 +180,7 @@ func (t *term) startFrontend(
 		if n.admission != nil {
 			ln = n.admission.guard(ln, p, l)
 		}
+		ln = n.access.guardWithoutLogins(ln, p, l)
 		if relayed != nil && !l.ConfirmsPrimary {
 			ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
 		}

@@ -66,7 +66,7 @@ type Host struct {
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
 	// AuthRequired reports whether clients must log in. If not, Auth admits every client that its listener
-	// allows. It becomes true when the cluster gets its first user.
+	// allows. It becomes true with the first credential of any kind, or in development mode with the first user.
 	AuthRequired func() bool
 	// Now returns the time against which to check signatures, tokens and certificates. In a cluster, it is the wall clock
 	// of most of the shard's nodes, even if this node's clock is wrong. Do not use it for deadlines or to measure durations.
@@ -138,7 +138,8 @@ type Frontend interface {
 }
 
 // Listener describes one TCP socket of a [Frontend]. A listener whose clients are not authenticated may bind only a
-// loopback address. Development mode lifts this restriction.
+// loopback address, and once the broker has credentials, it admits clients only with allow_anonymous. Development mode
+// lifts both restrictions.
 type Listener struct {
 	// Name identifies the listener in the map passed to Frontend.Serve and in the --ports-file. It must be unique on
 	// the node.

@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/localtoken"
 )
 
 // adminDefault is the admin URL of a broker with default settings.
@@ -235,6 +236,9 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 	}
 	if res.StatusCode == http.StatusUnauthorized && res.Request.Header.Get("Authorization") == "" {
 		e.Error.Message += "; " + credentialsHint
+		if path := localtoken.Path(res); path != "" {
+			e.Error.Message += "; or run the command as the broker's system user, who can read " + path
+		}
 	}
 	switch e.Error.Code {
 	case adminapi.CodeStandby:

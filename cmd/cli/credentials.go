@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/localtoken"
 )
 
 // These environment variables hold secrets. No flag accepts the secrets directly, because other users of the machine
@@ -103,7 +104,7 @@ func (c credentials) load() (*http.Client, http.Header, error) {
 	config, err := c.tlsConfig()
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = config
-	return &http.Client{Transport: transport, CheckRedirect: refuseRedirect}, req.Header, err
+	return &http.Client{Transport: &localtoken.Transport{Next: transport}, CheckRedirect: refuseRedirect}, req.Header, err
 }
 
 // refuseRedirect keeps the credentials and the request's body from reaching another port or host, or from leaving TLS.

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // maxEditAttempts limits how often editDefinition starts again.
@@ -204,8 +205,13 @@ func changeDefinition[In any](cmd *cobra.Command, std streams, c *client,
 	return err
 }
 
-// warnPending prints the warnings about a change, and where it is not in effect yet.
+// warnPending prints the warnings about a change, the admin login that it has added, and where it is not in effect yet.
 func warnPending(std streams, res adminapi.Outcome) {
+	if login := res.AdminLogin; login != nil {
+		printEscaped(std.err, "the admin API and the console now require a login; this one is shown only once:\n"+
+			"  export BROKER_ADMIN_USER=%s BROKER_ADMIN_PASSWORD=%s\n",
+			printable.ShellWord(login.User), printable.ShellWord(login.Password))
+	}
 	for _, warning := range res.Warnings {
 		printEscaped(std.err, "warning: %s\n", warning)
 	}

@@ -8,9 +8,12 @@ rule_files:
 
 scrape_configs:
   - job_name: leasemq
+    # A token with the monitor role from the brokers' admin.tokens. The metrics listener does not need it.
+    # authorization: { credentials_file: /run/secrets/prometheus }
     # The dashboard and the alerts use the label leasemq_cluster to tell deployments apart.
     static_configs:
-      # A standalone broker on this machine, scraped through its admin listener.
+      # A standalone broker on this machine, scraped through its admin listener. That needs a login once the broker has
+      # credentials: then run it with --metrics-listen 127.0.0.1:9326 and use that port, or enable the token above.
       - targets: ["127.0.0.1:9325"]
         labels:
           leasemq_cluster: local

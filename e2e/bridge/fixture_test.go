@@ -135,7 +135,7 @@ func (a api) call(request string, in, out any) error {
 	if a.token != "" {
 		req.Header.Set("Authorization", "Bearer "+a.token)
 	}
-	res, err := (&http.Client{Timeout: waitTimeout}).Do(req)
+	res, err := (&http.Client{Timeout: waitTimeout, Transport: harness.Operator().Transport}).Do(req)
 	if err != nil {
 		return err
 	}

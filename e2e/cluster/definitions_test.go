@@ -442,7 +442,11 @@ func TestOnlyTheClustersDefinitionsTurnOnChecks(t *testing.T) {
 	})
 	s.Kill()
 	witness.Start()
-	if err := witness.Get("/api/v1/node", nil); !strings.Contains(fmt.Sprint(err), "401") {
-		t.Errorf("an anonymous request without a quorum: got %v, want status 401", err)
+	response, err := http.Get("http://" + witness.Addr("admin") + "/api/v1/node")
+	must(t, err)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusUnauthorized {
+		t.Errorf("an anonymous request without a quorum: got %s, want status 401", response.Status)
 	}
+	must(t, witness.Get("/api/v1/node", nil)) // with its local token
 }

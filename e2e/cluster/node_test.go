@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
+	"github.com/leasemq/broker/internal/localtoken"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
@@ -122,7 +123,7 @@ func (m *member) adminRequest(method, path string, timeout time.Duration, out an
 	if err != nil {
 		return err
 	}
-	client := http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := http.Client{Timeout: timeout, Transport: &localtoken.Transport{Next: &http.Transport{DisableKeepAlives: true}}}
 	resp, err := client.Do(req)
 	if err != nil {
 		return err

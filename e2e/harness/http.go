@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/internal/localtoken"
 )
 
 // HTTPConn is an HTTP/1.1 client connection that sends raw bytes and never retries.
@@ -64,13 +66,18 @@ func SQSRequest(host, action string, payload []byte) []byte {
 		"X-Amz-Target: AmazonSQS.%s\r\nContent-Length: %d\r\n\r\n%s", host, action, len(payload), payload)
 }
 
-// Get sends a GET request and returns the response status and body.
+// Operator returns a client that logs in with a broker's local token where it has to, as the CLI does.
+func Operator() *http.Client {
+	return &http.Client{Transport: &localtoken.Transport{Next: http.DefaultTransport}}
+}
+
+// Get sends a GET request as the [Operator], and returns the response status and body.
 func Get(t *testing.T, url string) (status int, body []byte, err error) {
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
 	if err != nil {
 		return 0, nil, err
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := Operator().Do(req)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/localtoken"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
@@ -416,7 +417,7 @@ func (m *Member) Status() (st status.Cluster, err error) {
 
 // Get requests a path from the node's admin API. If out is not nil, the JSON response is decoded into out.
 func (m *Member) Get(path string, out any) error {
-	client := http.Client{Timeout: statusTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := http.Client{Timeout: statusTimeout, Transport: &localtoken.Transport{Next: &http.Transport{DisableKeepAlives: true}}}
 	req, err := http.NewRequest(http.MethodGet, "http://"+m.Addr("admin")+path, nil)
 	if err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -79,7 +78,7 @@ func expectOrders(t *testing.T, n *broker.Node, want ...string) {
 }
 
 func post(admin, path, body string) error {
-	resp, err := http.Post("http://"+admin+"/api/v1"+path, "application/json", strings.NewReader(body))
+	resp, err := harness.Operator().Post("http://"+admin+"/api/v1"+path, "application/json", strings.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -161,7 +161,7 @@ func (f *fixture) tryAdmin(method, path, payload string) (string, error) {
 	req, err := http.NewRequest(method, "http://"+f.node.Admin+path, strings.NewReader(payload))
 	must(f.t, err)
 	req.Header.Set("Content-Type", "application/json")
-	res, err := (&http.Client{Timeout: timeout}).Do(req)
+	res, err := (&http.Client{Timeout: timeout, Transport: harness.Operator().Transport}).Do(req)
 	must(f.t, err)
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -19,7 +18,7 @@ import (
 // startTrace starts a trace. The returned function reads it until a line that contains all the parts has arrived. It
 // fails the test if a line contains a secret or concerns bob.
 func startTrace(t *testing.T, address, query string) (want func(parts ...string)) {
-	res, err := http.Get("http://" + address + "/api/v1/connections/trace?" + query)
+	res, err := harness.Operator().Get("http://" + address + "/api/v1/connections/trace?" + query)
 	must(t, err)
 	t.Cleanup(func() { _ = res.Body.Close() })
 	var seen []string

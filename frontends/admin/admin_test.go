@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/localtoken"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
@@ -119,9 +120,14 @@ func (n *node) call(method, path, in string) (int, string) {
 	return n.send(req)
 }
 
+// operator returns a client that uses a complete broker's local token where it has to, as the CLI does.
+func operator() *http.Client {
+	return &http.Client{Transport: &localtoken.Transport{Next: http.DefaultClient.Transport}}
+}
+
 func (n *node) send(req *http.Request) (int, string) {
 	n.t.Helper()
-	res, err := http.DefaultClient.Do(req)
+	res, err := operator().Do(req)
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -154,6 +154,7 @@ func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, bod
 	}
 	if errors.Is(err, plugins.ErrUnauthenticated) {
 		challenge(w, r)
+		err = s.offerLocalToken(w, r, err)
 	}
 	status, e := mapError(withQueueName(err, r.PathValue("queue")))
 	s.logFailure(r, err)

@@ -339,6 +339,7 @@ type accessControl struct {
 	now          func() time.Time              // see Options.Now
 	requireLogin func() bool                   // see Options.RequireLogin
 	shared       atomic.Pointer[roleTable]     // from SetRoles; nil before its first call
+	local        atomic.Pointer[LocalToken]    // from SetLocalToken
 
 	mu      sync.Mutex
 	watched map[*caller]func() // for each running request, a function that cancels it if its user has lost access
@@ -403,6 +404,9 @@ func (a *accessControl) required() bool {
 // belongs to the given secret, or false if no token has that secret. Any change of the token revokes that identity.
 func (a *accessControl) token(secret string) (principal, bool) {
 	key := sha256.Sum256([]byte(secret))
+	if p, ok := a.localToken(key); ok {
+		return p, true
+	}
 	t, ok := a.grants.Load().tokens[key]
 	valid := func() bool { return a.grants.Load().tokens[key] == t }
 	return principal{Principal: core.Principal{Name: t.name, Valid: valid}, tokenRole: t.role}, ok

@@ -61,11 +61,12 @@ func (n *node) expect(status int, request string, headers ...string) (http.Heade
 	parts := strings.SplitN(request+" ", " ", 3)
 	req := httptest.NewRequest(parts[0], n.base+parts[1], strings.NewReader(parts[2]))
 	req.RequestURI = ""
+	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(parts[2])), nil }
 	for _, h := range append([]string{"Content-Type: application/json"}, headers...) {
 		name, value, _ := strings.Cut(h, ": ")
 		req.Header.Set(name, value)
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := operator().Do(req)
 	if err != nil {
 		n.t.Error(err)
 		return nil, ""

@@ -39,13 +39,14 @@ type Enforcer interface {
 
 // definitionsAPI serves the definitions on the primary of shard 0, which is their only writer.
 type definitionsAPI struct {
-	store    *definitions.Store
-	enforcer Enforcer
+	store         *definitions.Store
+	enforcer      Enforcer
+	loginRequired func() bool // reports whether the admin API refuses anonymous clients
 }
 
 // definitionRoutes lists the routes for users, access keys, permissions, quotas and policies.
 func (s *Server) definitionRoutes() []route {
-	d := definitionsAPI{s.options.Definitions, s.options.Enforcer}
+	d := definitionsAPI{s.options.Definitions, s.options.Enforcer, s.access.required}
 	files := definitionFiles{d, s.options.Exporters}
 	serve := func(maxBody int64, h handler) http.Handler {
 		return s.api(maxBody, func(a *backend, r *http.Request, body []byte) (reply, error) {
@@ -217,10 +218,11 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 // commit stores checked ops, and notes in out where they are not in effect yet.
 func (d definitionsAPI) commit(r *http.Request, out *adminapi.Outcome, ops ...definitions.Op) error {
 	c := callerOf(r)
-	result, err := d.store.Apply(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, ops...)
-	out.PendingShards = result.PendingShards
-	out.PendingNodes = result.PendingNodes
+	err := d.apply(r.Context(), c, out, ops)
 	c.recorded = err == nil
+	if err == nil {
+		d.addFirstAdmin(r, out)
+	}
 	return err
 }
 

@@ -79,6 +79,9 @@ func (d definitionsAPI) applyFiles(
 	result, err := d.store.ApplyFiles(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, plan)
 	out.PendingShards = result.PendingShards
 	out.PendingNodes = result.PendingNodes
+	if err == nil {
+		d.addFirstAdmin(r, &out.Outcome)
+	}
 	return out, err
 }
 

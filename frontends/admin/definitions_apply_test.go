@@ -54,7 +54,7 @@ func TestApplyReplacesTheEntriesFromFiles(t *testing.T) {
 	n.do(400, "POST definitions/apply "+strings.Replace(key, "hunter2", "", 1), "invalid secret")
 	n.do(409, "POST definitions/apply "+key, "would_discard")
 	n.do(409, `POST definitions/apply {"files":[{"kind":"permission","path":"","entries":{}}]}`, "would_discard")
-	if body := n.do(200, "POST definitions/apply?discard=true "+key, "add access key app"); strings.Contains(body, "hunter2") {
+	if body := n.do(200, "POST definitions/apply?discard=true "+key, "add access key app", `"admin_login":{"user":"broker-admin"`); strings.Contains(body, "hunter2") {
 		t.Errorf("the response reveals the secret: %s", body)
 	}
 	n.do(200, "POST definitions/apply "+key, `"changes":[]`)

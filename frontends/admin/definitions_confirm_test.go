@@ -37,8 +37,8 @@ func (n *fullNode) awaitStopped(want int) {
 func TestFirstEntriesNeedConfirmation(t *testing.T) {
 	n := startBroker(t)
 	n.wantEffects("POST users", `{"name":"ann","role":"admin","rules":["queue read q"]}`,
-		"turns on authentication", "cannot resume the sessions", "turns on the ACL", "turns on admin authentication")
-	n.wantEffects("POST access-keys", `{"id":"ann"}`, "turns on signature checks")
+		"turns on authentication", "turns on the ACL", "turns on admin authentication", "closes these listeners")
+	n.wantEffects("POST access-keys", `{"id":"ann"}`, "turns on signature checks", "closes these listeners", "an administrator with a password")
 	n.do(404, "GET users/ann")
 }
 

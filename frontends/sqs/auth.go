@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
+	"github.com/leasemq/broker/plugins"
 )
 
 // maxDiscardBytes is the largest request body that is read and discarded after authentication fails. Discarding the
@@ -36,11 +37,21 @@ func (req *request) certificateUser() (name string, ok bool) {
 	return "", false
 }
 
-// requiresLogin is [frontends.Conn.RequiresLogin] for the request's connection.
+// requiresLogin reports whether the request's connection needs a login even if there are no access keys.
 func (req *request) requiresLogin() bool {
 	c, ok := req.http.Conn().(*conn)
-	return ok && c.RequiresLogin()
+	return ok && req.server.requiresLogin(c)
 }
+
+func (s *server) requiresLogin(c *conn) bool {
+	if c.RequiresLogin() {
+		return true
+	}
+	return isSecured(&s.host) && !c.AllowsAnonymous()
+}
+
+// isSecured reports whether the broker has credentials, which close every listener except in development mode.
+func isSecured(host *plugins.Host) bool { return !host.Dev && host.AuthRequired() }
 
 // authenticate reads the body and verifies the request's signature, unless the client's certificate is its login.
 //
@@ -54,7 +65,8 @@ func (req *request) authenticate() (action string, err error) {
 	case byCertificate:
 		return unauthenticated, req.refuseLogin("The client certificate has no common name.")
 	case keys == nil && req.requiresLogin():
-		return unauthenticated, req.refuseLogin("The listener requires a login, but there are no access keys.")
+		return unauthenticated, req.refuseLogin(
+			"The listener requires a login, but there are no access keys. Add one with 'broker user key add NAME'.")
 	case keys == nil:
 		return "", req.admitUnsigned()
 	}

@@ -261,7 +261,13 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 		keys := t.server.keys.Load()
 		staysAnonymous := t.client.user == "" && t.conn.AllowsAnonymous()
 		byCertificate := t.client.user != "" && t.key == signingKey{}
-		return keys == nil || staysAnonymous || byCertificate || keys.has(t.key)
+		if staysAnonymous || byCertificate {
+			return true
+		}
+		if keys == nil {
+			return !t.server.requiresLogin(t.conn)
+		}
+		return keys.has(t.key)
 	}
 	if queue := t.poller.Queue(); queue != "" && t.polling.Load() {
 		info.Subscriptions = []plugins.Subscription{{Queue: queue}}

@@ -222,12 +222,15 @@ func (p *Plugin) Describe() any {
 	e := awswire.Endpoint{FixedRegion: c.Region, SigningRegion: c.SigningRegion, Account: c.Account}
 	return Description{
 		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion),
-		Signed: p.hasKeys(), ARNPrefix: e.ARN(c.SigningRegion, serviceSQS, ""),
+		Signed: p.needsKeys(), ARNPrefix: e.ARN(c.SigningRegion, serviceSQS, ""),
 	}
 }
 
-// hasKeys reports whether requests must be signed.
-func (p *Plugin) hasKeys() bool {
+// needsKeys reports whether requests must be signed.
+func (p *Plugin) needsKeys() bool {
+	if p.host.AuthRequired != nil && isSecured(&p.host) { // a disabled plugin has no host
+		return true
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.keys != nil
@@ -245,7 +248,7 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	if len(c.AccessKeys) > 0 {
 		id = c.AccessKeys[0].ID
 		secret = "..."
-	} else if p.hasKeys() || p.host.Clustered { // a node gets the cluster's keys only after it has started
+	} else if p.needsKeys() || p.host.Clustered { // a node gets the cluster's keys only after it has started
 		id = "..."
 		secret = "..."
 	}

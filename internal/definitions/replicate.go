@@ -258,15 +258,15 @@ func (s *Store) ReadReplicated(ctx context.Context, storage Storage, caughtUp bo
 	})
 }
 
-// HasRoles reports whether the records in storage require a login for the admin API.
-func HasRoles(storage Storage) (found bool, err error) {
+// HasAny reports whether storage has a record of one of the kinds, even that of a removed entry.
+func HasAny(storage Storage, kinds []Kind) (found bool, err error) {
 	set, err := currentSet(storage)
 	if err != nil {
 		return false, err
 	}
-	prefix := Key{Kind: KindRole}.storedName()
 	err = set.Scan(func(name string, _ []byte) error {
-		found = found || strings.HasPrefix(name, prefix)
+		kind, _, _ := strings.Cut(name, "/")
+		found = found || slices.Contains(kinds, Kind(kind))
 		return nil
 	})
 	return found, err

@@ -90,6 +90,8 @@ func PlanDisableCheck(storage Storage, kind Kind) (disable func() error, err err
 		case r.Key == Key{kindConfigured, string(kind)}:
 			return nil, fmt.Errorf("the check had entries from %s at the last start; "+
 				"first start the broker once without them", r.Source.File)
+		case kind == KindUser && r.Kind == KindRole && IsFirstAdmin(r.Name) && !r.exists():
+			deletions[r.storedName()] = nil // it came with the first credential, and would keep the admin API locked
 		case r.Kind != kind:
 		case r.exists():
 			return nil, fmt.Errorf("the check still has entries, such as %s; start the broker and remove them first", r.Key)

@@ -19,22 +19,37 @@ var errDisabled = fmt.Errorf("%w: the user is disabled", plugins.ErrUnauthentica
 type loginChain struct {
 	current  atomic.Pointer[plugins.Chain]
 	disabled func(user string) bool
+	secured  func() bool                 // see Clients.Secured
 	prepare  func(context.Context) error // see Clients.PrepareAdminLogin
 }
 
 // required reports whether any authenticator is in use.
 func (l *loginChain) required() bool { return len(*l.current.Load()) > 0 }
 
+// refusesAnonymous reports whether clients must log in, unless their listener allows anonymous ones.
+func (l *loginChain) refusesAnonymous() bool {
+	if l.secured != nil && l.secured() {
+		return true
+	}
+	return l.required()
+}
+
 func (l *loginChain) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
 	if c.Protocol == "admin" && l.prepare != nil && l.prepare(ctx) != nil {
 		return core.Principal{}, plugins.ErrUnavailable
 	}
 	chain := *l.current.Load()
+	if !c.AllowAnonymous && l.refusesAnonymous() {
+		c.RequireLogin = true
+	}
 	p, err := chain.Authenticate(ctx, c)
 	trusted := c.TrustName && c.User != "" && len(chain) == 0
 	if trusted && err == nil {
 		p.Name = c.User
-		p.Valid = func() bool { return !l.required() }
+		p.Valid = func() bool { return !l.refusesAnonymous() }
+		if c.AllowAnonymous {
+			p.Valid = func() bool { return !l.required() }
+		}
 	}
 	switch {
 	case err != nil:
@@ -45,7 +60,7 @@ func (l *loginChain) Authenticate(ctx context.Context, c plugins.Credentials) (c
 	case c.Protocol == "admin": // an empty chain ignores passwords
 		return core.Principal{}, plugins.ErrUnauthenticated
 	case !c.AllowAnonymous:
-		p.Valid = func() bool { return !l.required() }
+		p.Valid = func() bool { return !l.refusesAnonymous() }
 	}
 	return p, nil
 }

@@ -161,6 +161,8 @@ type Clients struct {
 	Track func(*Plugin, plugins.Conn) (untrack func(), err error)
 	// Disabled reports whether to refuse a user whom an authenticator has accepted.
 	Disabled func(user string) bool
+	// Secured, if set, reports whether clients must log in even if no authenticator is in use.
+	Secured func() bool
 	// PrepareAdminLogin, if set, runs before each login to the admin API. An error refuses the login as unavailable.
 	PrepareAdminLogin func(context.Context) error
 }
@@ -180,10 +182,11 @@ func (s *Set) Admin() Admin { return s.admin }
 // because some services, such as the metrics registry, are separate for each plugin.
 func (s *Set) Init(host plugins.Host, clients Clients) error {
 	s.logins.disabled = clients.Disabled
+	s.logins.secured = clients.Secured
 	s.logins.prepare = clients.PrepareAdminLogin
 	throttled := throttledLogins{&s.logins, plugins.Guard(&s.logins)}
 	host.Auth = auditedAuthenticator{throttled, host.Audit}
-	host.AuthRequired = s.logins.required
+	host.AuthRequired = s.logins.refusesAnonymous
 	host.Shared = new(plugins.Shared)
 	s.admin = Admin{Auth: host.Auth, Routes: map[string]http.Handler{}, StatusRoutes: map[string][]string{}}
 	for _, p := range s.enabled {

@@ -314,6 +314,15 @@ type Outcome struct {
 	Warnings      []string         `json:"warnings"`
 	Discards      *DiscardEstimate `json:"discards,omitzero"` // nil unless the change discards messages
 	Effects       []string         `json:"effects,omitempty"` // what the change stops, turns on or locks out
+	// The administrator that was added because the broker's first credential has closed the admin API. No later response
+	// contains the password.
+	AdminLogin *AdminLogin `json:"admin_login,omitzero"`
+}
+
+// AdminLogin is the name and password of a user with the admin role.
+type AdminLogin struct {
+	User     string `json:"user"`
+	Password string `json:"password"`
 }
 
 // Applied is the result of a change of definitions.

@@ -96,7 +96,7 @@ type Node struct {
 	Listeners map[string]string `json:"listeners"`          // addresses by listener name
 	Warnings  []string          `json:"warnings,omitempty"` // what needs attention on this node
 	Checks    *Checks           `json:"checks,omitzero"`    // absent until a cluster node has the definitions
-	Users     bool              `json:"users"`              // whether an authentication plugin is configured
+	Users     bool              `json:"users"`              // whether clients must log in
 	// Whether the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`
 	// Whether the node stores messages on disk, and can therefore take backups.

@@ -67,7 +67,8 @@ function show() {
   const page = pages.find((p) => p.at === parts[0]);
   open.end.abort();
   open = { end: new AbortController() };
-  document.getElementById('notice')?.remove();
+  // A change can bring up the login page, which must not hide the credentials that the change has generated.
+  if (!loggedOut || !document.querySelector('#notice .generated')) document.getElementById('notice')?.remove();
   document.querySelector('dialog')?.close(); // any open dialog belongs to the previous page
   if (loggedOut) Object.assign(open, loginPage());
   else if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));

@@ -57,9 +57,12 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
     const pending = [...result.pending_shards.map((n) => `shard ${n}`), ...result.pending_nodes.map((n) => `node ${n}`)];
     const warnings = pending.length ? [...result.warnings, `the change is stored, but not yet in effect on ${pending.join(', ')}`] : result.warnings;
     const generated = ['password', 'secret'].find((name) => result[name]);
-    notice(el('span', { class: 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
-      generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node]));
-    if (generated || warnings.length) setTimeout(() => scrollTo(0, 0)); // after the dialog has returned the focus to its button
+    const login = result.admin_login;
+    notice(el('span', { class: generated || login ? 'result generated' : 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
+      generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node],
+      login && [el('strong', {}, `The console now requires a login. Copy the password of the new administrator ${login.user}. It is shown only once.`),
+        code(login.password, 'Password of the administrator').node]));
+    if (generated || login || warnings.length) setTimeout(() => scrollTo(0, 0)); // after the dialog has returned the focus to its button
   },
 });
 
