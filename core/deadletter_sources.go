@@ -18,12 +18,15 @@ func (e *Engine) sourceNames(ctx context.Context, c *Client, name, after string,
 	return e.storedSourceNames(c, name, after, max)
 }
 
-// IsDeadLetterQueue reports whether another queue uses the named one for its dead letters. Unlike [Client.Sources], it does
-// not wait for pending commits.
+// IsDeadLetterQueue reports whether another queue uses the named one for its dead letters, or has left some in it. Unlike
+// [Client.Sources], it does not wait for pending commits.
 func (cat Catalog) IsDeadLetterQueue(name string) (bool, error) {
 	e := cat.engine
 	if err := e.life.CheckServing(); err != nil {
 		return false, err
+	}
+	if _, held := e.queues.holders.names.Load(name); held && cat.HoldsDeadLetters(name) {
+		return true, nil
 	}
 	sources, err := e.storedSourceNames(e.broker, name, "", 1)
 	return len(sources) > 0, err
@@ -38,10 +41,13 @@ func (cat Catalog) DeadLetterFilter() (func(name string) bool, error) {
 	}
 	p := e.resolver.current()
 	hasSources := e.sources.Filter()
-	if p == nil {
-		return hasSources, nil
-	}
-	return func(name string) bool { return hasSources(name) || namesDeadLetterQueue(p, name) }, nil
+	holders := slices.Sorted(slices.Values(cat.DeadLetterHolders()))
+	return func(name string) bool {
+		if _, held := slices.BinarySearch(holders, name); held || hasSources(name) {
+			return true
+		}
+		return p != nil && namesDeadLetterQueue(p, name)
+	}, nil
 }
 
 // storedSourceNames merges the sources that name the dead-letter queue themselves with those that get it from a policy.

@@ -206,8 +206,8 @@ func (r *resolver) losses(
 	return all, err
 }
 
-// logLosses logs what a change of policies discards.
-func (r *resolver) logLosses(from, to settings.Policies) {
+// logLosses logs and returns what a change of policies discards.
+func (r *resolver) logLosses(from, to settings.Policies) []inspect.Loss {
 	life := r.engine.life
 	all, err := r.losses(context.Background(), from, to, nil)
 	if err != nil && life.CheckServing() == nil {
@@ -223,6 +223,7 @@ func (r *resolver) logLosses(from, to settings.Policies) {
 	if len(all) > 1 {
 		life.Log.Warn("policies will discard messages", "queues", len(all), "count", total)
 	}
+	return all
 }
 
 func logLoss(log *slog.Logger, loss inspect.Loss) {

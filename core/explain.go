@@ -139,7 +139,7 @@ func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
 
 	// The remaining facts come from the store, which is read without the lock.
 	if state.Messages > 0 {
-		visitHeads(e.store, qid, &state, sweepLanes, math.MaxUint64, func(t lanes.Times) bool {
+		visitHeads(e.store, qid, &state, sweepLanes, math.MaxUint64, func(t lanes.Times, _ []byte) bool {
 			facts.NextExpiry = clock.Earliest(facts.NextExpiry, e.clock.ToClient(expiry.At(t)))
 			return true
 		})

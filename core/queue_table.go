@@ -28,8 +28,11 @@ const minLoadedLimit = 16 << 10
 type queueTable struct {
 	loadMu        sync.Mutex  // serializes loading and creating queues
 	memoryConfigs configCache // guarded by loadMu
-	discardsHeld  atomic.Bool // changed under loadMu; see Catalog.HoldDiscards
-	uncleanBelow  Seq         // lower numbers were assigned before the latest crash; set at startup
+
+	holders      deadLetterHolders
+	trims        postponedTrims
+	discardsHeld atomic.Bool // changed under loadMu; see Catalog.HoldDiscards
+	uncleanBelow Seq         // lower numbers were assigned before the latest crash; set at startup
 
 	mu        sync.RWMutex
 	byName    map[string]*queue

@@ -223,7 +223,7 @@ func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 	if st.IndexFrom != 0 {
 		limit = 0 // oldestInGroups skips the deleted start of the index
 	}
-	complete := visitHeads(e.store, qid, &st, limit, math.MaxUint64, func(t lanes.Times) bool {
+	complete := visitHeads(e.store, qid, &st, limit, math.MaxUint64, func(t lanes.Times, _ []byte) bool {
 		oldest = clock.Earliest(oldest, t.EnqueuedAt)
 		return true
 	})
@@ -246,12 +246,12 @@ func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
 // limit lanes.
 func visitHeads(
-	store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times) bool,
+	store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times, []byte) bool,
 ) (complete bool) {
 	more := true
 	complete = true
 	first := func(p Place, rec []byte) bool {
-		more = message.CheckRecord(rec) != nil || visit(lanes.TimesOf(rec, p))
+		more = message.CheckRecord(rec) != nil || visit(lanes.TimesOf(rec, p), rec)
 		return false
 	}
 	note := func(err error) { complete = complete && err == nil }
@@ -466,7 +466,7 @@ func (e *Engine) Polling(name string) bool {
 	recent, stale := e.pollers.count(name)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.leases.InFlight > q.leases.InSessions {
+	if q.leases.InFlight > q.leases.InSessions+q.leases.Restored {
 		return recent == 0 || stale > 0
 	}
 	return recent == 0 && q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS

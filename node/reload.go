@@ -221,6 +221,9 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	n.logEffectsOfFiles(applied.Admin)
 	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
+	if t := n.term.Load(); t != nil {
+		defer t.engine.PostponeTrims()()
+	}
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.Policy())
 	n.syncFiles()

@@ -90,7 +90,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation
 		Name:        name,
 		Config:      &q.Config,
 		Now:         a.engine.Now(),
-		DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters,
+		DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters || a.engine.Catalog().HoldsDeadLetters(name),
 		Ready:       st.Ready,
 		Blocked:     st.Blocked,
 		InFlight:    st.InFlight,

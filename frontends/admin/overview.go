@@ -51,7 +51,10 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	out.Stopped = stopped.Lines("")
 	out.Unattributed = stopped.Unattributed
 	if isRepeated(r) {
-		return out, nil // the asking shard needs only the totals and the rankings
+		for _, name := range a.addHolders(nil, "", maxDeadLetters+1) {
+			out.DeadLetters = append(out.DeadLetters, adminapi.QueueLoad{Name: name})
+		}
+		return out, nil // the asking shard needs only the totals, the rankings and these names
 	}
 	others, missing := fanOut[adminapi.Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
@@ -68,6 +71,13 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	if names, err = a.deadLetterNames(r.Context(), "", maxDeadLetters+1); err != nil {
 		return adminapi.Overview{}, err
 	}
+	for _, other := range others {
+		for _, q := range other.DeadLetters {
+			names = append(names, q.Name)
+		}
+	}
+	slices.SortFunc(names, compareDeadLetterNames)
+	names = slices.Compact(names)
 	out.MoreDeadLetters = len(names) > maxDeadLetters
 	names = names[:min(len(names), maxDeadLetters)]
 	trimAttention(&out, names)
@@ -131,21 +141,37 @@ var fallbackQueues = []string{"ActiveMQ.DLQ", "ActiveMQ.DLQ.fifo", "bridge.DLQ",
 
 func isFallbackQueue(name string) bool { return slices.Contains(fallbackQueues, name) }
 
-// deadLetterNames is like [core.Client.DeadLetterQueues], and adds the fallback queues that exist.
+// deadLetterNames is like [core.Client.DeadLetterQueues], and adds the fallback queues that exist and the other queues
+// that hold dead letters on this shard.
 func (a *backend) deadLetterNames(ctx context.Context, after string, limit int) ([]string, error) {
 	names, err := a.client.DeadLetterQueues(ctx, after, limit)
 	if err != nil {
 		return nil, err
 	}
-	order := func(x, y string) int { return cmp.Or(len(x)-len(y), strings.Compare(x, y)) }
 	for _, name := range fallbackQueues {
-		i, listed := slices.BinarySearchFunc(names, name, order)
-		if _, err := a.engine.Catalog().Describe(name); err == nil && !listed && order(name, after) > 0 {
+		i, listed := slices.BinarySearchFunc(names, name, compareDeadLetterNames)
+		if _, err := a.engine.Catalog().Describe(name); err == nil && !listed && compareDeadLetterNames(name, after) > 0 {
 			names = slices.Insert(names, i, name)
 		}
 	}
-	return names[:min(len(names), limit)], nil
+	return a.addHolders(names, after, limit), nil
 }
+
+// addHolders completes a sorted page of names with the queues that hold dead letters on this shard.
+func (a *backend) addHolders(names []string, after string, limit int) []string {
+	catalog := a.engine.Catalog()
+	for _, name := range catalog.DeadLetterHolders() {
+		i, listed := slices.BinarySearchFunc(names, name, compareDeadLetterNames)
+		onPage := i < limit && compareDeadLetterNames(name, after) > 0
+		if onPage && !listed && catalog.HoldsDeadLetters(name) {
+			names = slices.Insert(names, i, name)
+		}
+	}
+	return names[:min(len(names), limit)]
+}
+
+// compareDeadLetterNames is the order of [core.Client.DeadLetterQueues].
+func compareDeadLetterNames(x, y string) int { return cmp.Or(len(x)-len(y), strings.Compare(x, y)) }
 
 func (a *backend) deadLetters(r *http.Request) (adminapi.DeadLetters, error) {
 	limit, err := queryInt(r, "limit", 10, maxDeadLetters)

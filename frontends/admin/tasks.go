@@ -177,14 +177,14 @@ func (a *backend) previewTask(
 	return preview, nil
 }
 
-// checkDeadLetters checks that the named queue is another queue's dead-letter queue, or a fallback such as ActiveMQ.DLQ.
-// As in SQS, a move task may omit its destination only if its source is a dead-letter queue.
+// checkDeadLetters checks that the named queue is another queue's dead-letter queue, holds dead letters, or is a
+// fallback such as ActiveMQ.DLQ. As in SQS, only then may a move task omit its destination.
 func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	if q, err := a.client.Queue(r.Context(), name); err != nil || q.Config.ForDeadLetters || isFallbackQueue(name) {
 		return err
 	}
 	sources, err := a.client.Sources(r.Context(), name, "", 1)
-	if err == nil && len(sources) == 0 {
+	if err == nil && len(sources) == 0 && !a.engine.Catalog().HoldsDeadLetters(name) {
 		err = fmt.Errorf("%w: %s is not a dead-letter queue, so a destination is required",
 			core.ErrInvalidArgument, name)
 	}

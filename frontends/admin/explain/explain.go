@@ -513,7 +513,10 @@ func (x *explainer) conclude() {
 			if h.Until != 0 {
 				advice = fmt.Sprintf("Unless it is deleted, the first returns to the queue %s.", x.until(h.Until))
 			}
-			x.add("in_flight", advice, "",
+			if h.Receiver == nil {
+				advice += " It may also have been released, and be waiting for a retry."
+			}
+			x.add("in_flight", strings.TrimSpace(advice), "",
 				"In flight%s: %s, held by %v%s.", x.on(s), messages(int64(h.Messages)), h.Receiver, x.since(h.Since))
 		}
 		if s.MoreHolders > 0 {
