@@ -3,7 +3,6 @@ package core
 import (
 	"context"
 	"fmt"
-	"math"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/internal/lifecycle"
@@ -16,6 +15,7 @@ type source uint8
 const (
 	fromPublish   source = iota
 	fromCopy             // made by a topic or a forwarding rule
+	fromReader           // a copy for a subscriber whose own limits must not affect the publisher
 	fromDeferred         // a deferred copy for a queue that could have refused the publish
 	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
@@ -48,6 +48,7 @@ func (a *admission) exemptions() limits {
 	exempt := [...]limits{
 		fromPublish: 0,
 		fromCopy:    0,
+		fromReader:  0,
 		fromMove:    0,
 		// The publish has been acknowledged, and waiting for this queue would hold up the user's other subscriptions.
 		fromDeferred:  limitLength,
@@ -95,7 +96,10 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			}
 			charged -= shares.exemptBytes(user) // so that other publishers' messages do not shut this one out
 		}
-		if err := q.checkSpaceLocked(charged); err != nil {
+		if err := q.admitSpaceLocked(a.from, d, charged); err != nil {
+			if a.from == fromReader {
+				d.optional = false // nobody has chosen to lose messages when the store fills up
+			}
 			return err
 		}
 		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {
@@ -165,14 +169,6 @@ func (q *queue) wouldExceedLocked(n, size int64) bool {
 	tooLarge := maxBytes > 0 && q.journal.State.Bytes+size > maxBytes
 	return tooMany || tooLarge
 }
-
-// checkSpaceLocked returns ErrQuota if the queue's payer has no space in the store for size more bytes.
-func (q *queue) checkSpaceLocked(size int64) error {
-	return q.engine.space.Check(q.lanes.Usage.Payer, q.journal.PayerBytes()+size)
-}
-
-// spaceIsScarce reports whether the store is full enough for the payers' shares of it to apply; see budget.Space.
-func (e *Engine) spaceIsScarce() bool { return e.space.Check(budget.Payer{}, math.MaxInt64) != nil }
 
 // start checks the node's size limits. Call it before encoding the messages. A large operation waits for the publisher's
 // turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for commit.Sequencer.Admit.

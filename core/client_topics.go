@@ -16,7 +16,7 @@ import (
 // It succeeds even if no queue is bound. It skips a queue for which the message is too large. If a queue with
 // settings.OverflowReject is full, it stores nothing and returns ErrQueueFull. It skips such a queue instead if SkipFull
 // is set, or if the users who bound the queue may not publish to the topic themselves. See also
-// settings.QueueConfig.OperatorRejects.
+// settings.QueueConfig.OperatorRejects. A queue that has used its share of the store is skipped only with SkipFull.
 //
 // A delayed message is stored until it is due, and is then copied to the queues bound at that time. Because those
 // queues are not known yet, TopicResult.Matched is 1 for a delayed message.

@@ -415,8 +415,8 @@ func TestStoreHasASharePerUser(t *testing.T) {
 		synctest.Wait()
 		n.fails(n.send("ann", "a-1", core.Message{}), core.ErrQuota, `user "ann"`, "storage.max_size")
 		n.ok(n.publish("bob", "news/x", large))
-		n.holds("session/ann", 0)
-		n.discarded(discard.Overflow, 1)
+		n.holds("session/ann", 1) // subscriptions have their own share
+		n.discarded(discard.Overflow, 0)
 		n.ok(n.send("bob", "b-q", large))
 
 		large.Delay = time.Hour

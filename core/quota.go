@@ -112,8 +112,10 @@ func (u *queueUsage) load() error {
 				used.queues[chargedResource(rec.Config)]++
 			}
 			used.memory += int64(u.estimateMemory(rec))
-			used.space += st.StoredBytes()
-			used.sharedSpace += st.SharedBytes
+			if !e.isSubscription(rec.Name) {
+				used.space += st.StoredBytes()
+				used.sharedSpace += st.SharedBytes
+			}
 			users[*rec.Creator] = used
 		}
 		return readErr == nil && !e.life.Stopped()

@@ -233,18 +233,20 @@ func (t *broadcastTable) room(user string) broadcastRoom {
 	// Broadcasts may hold half the size limit of a commit. Counting each as at least one slot also limits their number.
 	slot := t.engine.sizes.commit.messages / 2 / maxBroadcasts
 	var all, own int
+	var owedBytes int64
 	for _, b := range t.pending {
 		if !b.failedAt.IsZero() {
 			continue
 		}
 		size := max(b.memoryBytes(), slot)
 		all += size
+		owedBytes += int64(b.left) * int64(min(b.size, minBroadcastCopyBytes)) // a larger body is shared
 		if b.user == user {
 			own += size
 		}
 	}
 	return broadcastRoom{
-		full:     all >= slot*maxBroadcasts,
+		full:     all >= slot*maxBroadcasts || t.engine.subscriptions.Notable(owedBytes), // no share counts them yet
 		userFull: own >= fairshare.OfTotal(slot*maxBroadcasts),
 		changed:  t.finished,
 	}
@@ -565,15 +567,21 @@ func (e *Engine) acquireBound(name string, id QID) (_ *queue, loaded bool, _ err
 
 // offline reports whether b binds a stored queue that has no consumer.
 func (e *Engine) offline(b *binding) bool {
-	if !b.stored() {
-		return false
-	}
-	q := e.queues.get(b.Queue)
+	return b.stored() && e.offlineQueue(b.Queue)
+}
+
+// offlineQueue reports whether the named queue has no consumer. It does not load the queue.
+func (e *Engine) offlineQueue(name string) bool {
+	q := e.queues.get(name)
 	if q == nil {
 		return true
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	return q.offlineLocked()
+}
+
+func (q *queue) offlineLocked() bool {
 	return q.use.consumers == 0 && q.dispatch.Parked() == 0 && len(q.owners) == 0
 }
 
@@ -661,8 +669,10 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	for len(offline) > 0 {
 		n := targetsOfFirstQueue(offline)
 		add := copies.add
-		neverFull := !scarce && offline[0].unlimitedUnder.Load() == e.resolver.policies.Load() // see noteNeverFullLocked
-		if !neverFull {
+		b := offline[0].binding
+		hasSpace := !scarce || e.isSubscription(b.Queue) && f.checkSubscriptionSpace(b, false) == nil
+		neverFull := b.unlimitedUnder.Load() == e.resolver.policies.Load() // see noteNeverFullLocked
+		if !hasSpace || !neverFull {
 			add = copies.checkAndAdd
 		}
 		if err := add(l, offline[:n]); err != nil {

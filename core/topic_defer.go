@@ -342,20 +342,19 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 }
 
 // splitDeferred separates the bindings of deferred users from the others. For each such user, the map says whether one
-// of the bindings may make the publish fail.
-func (l *queueOpsList) splitDeferred(
-	bindings []*binding, p *TopicPublish, outcomes *outcomeLog,
-) (_ []*binding, deferred map[string]bool) {
-	e := l.publisher.engine
+// of the bindings may make the publish fail. It returns an error if one of their subscriptions has no space in the store,
+// because the worker can no longer refuse the publish.
+func (f *fanout) splitDeferred(l *queueOpsList, bindings []*binding) (_ []*binding, deferred map[string]bool, err error) {
+	e := f.engine
+	p := f.publish
 	if p.deferred != nil { // a worker's copies are not deferred again
-		return bindings, nil
+		return bindings, nil, nil
 	}
 	if e.deferred.count.Load() == 0 && l.deferral.costly == nil {
-		return bindings, nil
+		return bindings, nil, nil
 	}
 
-	// Unless space is scarce, no copy queue can be full, so the lookups are skipped.
-	scarce := e.spaceIsScarce()
+	checksSpace := e.spaceIsScarce() && !p.SkipFull
 	deferred = make(map[string]bool)
 	notDeferred := make(map[string]bool)
 	direct := slices.DeleteFunc(bindings, func(b *binding) bool {
@@ -370,7 +369,7 @@ func (l *queueOpsList) splitDeferred(
 			for range p.Messages {
 				l.noteDiscard(discard.Overflow, b.Queue)
 			}
-			outcomes.discardedAll(b, discard.Overflow)
+			f.outcomes.discardedAll(b, discard.Overflow)
 			return true
 		}
 		if !l.deferral.join(b.payer) {
@@ -381,21 +380,15 @@ func (l *queueOpsList) splitDeferred(
 		blocks := deferred[b.payer]
 		if !blocks && b.session == nil { // a session's own binding never fails a deferred publish
 			blocks = b.mayBlock(e, p.Topic)
-			if !blocks && scarce {
-				blocks = e.operatorRejects(b)
-			}
 		}
 		deferred[b.payer] = blocks
-		outcomes.deferAll(b)
+		if checksSpace && err == nil && f.checkSubscriptionSpace(b, !e.offline(b)) != nil {
+			err = e.refuseCopy(b.Queue)
+		}
+		f.outcomes.deferAll(b)
 		return true
 	})
-	return direct, deferred
-}
-
-// operatorRejects reports whether the operator wants a publish to fail rather than miss b's internal queue.
-func (e *Engine) operatorRejects(b *binding) bool {
-	rec, err := e.queueRecord(b.Queue)
-	return err == nil && rec.Config.OperatorRejects() && e.names.reservedQueue(b.Queue)
+	return direct, deferred, err
 }
 
 // addDeferredEntries adds an entry for each message to the copy queue of each user in a result of splitDeferred.
@@ -425,8 +418,9 @@ func (f *fanout) addDeferredEntries(l *queueOpsList, parts []queueOps, deferred 
 			}
 			d := pendingMessage{
 				id: base.id, at: base.at, op: base.op, sequenceFromEnd: SequenceDigits,
-				copy: true, subscriber: true, optional: !mayBlock || f.publish.SkipFull,
+				copy: true, subscriber: true,
 			}
+			f.setOptional(&d, !mayBlock)
 			d.encodeDetached(m, bodies[i], message.Insertion{}, f.engine.clock)
 			p.pending = append(p.pending, d)
 		}

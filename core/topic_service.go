@@ -453,7 +453,8 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 // add makes the copies for one subscription.
 func (c *subscriberCopies) add(b *binding) error {
 	s := b.subscribed
-	optional := !b.mayBlock(c.engine, c.publish.Topic) || c.publish.SkipFull
+	reader := !b.mayBlock(c.engine, c.publish.Topic)
+	optional := reader || c.publish.SkipFull
 	for i := range c.offers {
 		o := &c.offers[i]
 		if o.Message.Delay > 0 {
@@ -488,7 +489,7 @@ func (c *subscriberCopies) add(b *binding) error {
 		case err != nil:
 			return err
 		case to.q != nil:
-			if err := c.put(to, b, i, &made, optional); err != nil {
+			if err := c.put(to, b, i, &made, reader); err != nil {
 				return err
 			}
 		}
@@ -606,7 +607,7 @@ func (r *redirection) noteRefused(parts []queueOps) (found bool) {
 }
 
 // put adds a copy of message i to its destination.
-func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy, optional bool) error {
+func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy, reader bool) error {
 	cfg := to.q.config()
 	m := *made.Message
 	if cfg.Kind == settings.KindFIFO {
@@ -622,9 +623,10 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	}
 	d, size := c.encode(&m, i, made)
 	d.assignLane(&m, cfg)
-	c.address(&d, b, to.q, optional)
+	c.address(&d, b, to.q, reader)
 	if to.deadLetter {
 		d.from = fromDeadLetter
+		d.optional = c.publish.SkipFull // only a share can refuse a dead letter
 	} else if to.redirectable {
 		d.from = fromCopy
 		d.redirectable = true

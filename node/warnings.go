@@ -42,7 +42,7 @@ func (n *Node) warnings() []string {
 	if n.config.Cluster.DatabaseURL != "" && n.files.secret == nil && n.definitions.Count(definitions.KindAccessKey) > 0 {
 		all = append(all, "without a cluster secret, the access keys in the database are lost with the brokers' disks")
 	}
-	all = slices.Concat(all, n.access.emptyChecks(), n.unapplied())
+	all = slices.Concat(all, n.offlineBacklogWarnings(), n.access.emptyChecks(), n.unapplied())
 	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {
 		_ = p.Do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
 	}

@@ -40,6 +40,7 @@ func newWatcher(d *DB) *watcher {
 	w := &watcher{db: d, wakeup: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
 	w.checkAfter.Store(minWatchBytes)
 	w.ceiling.Store(math.MaxUint64)
+	w.room.Store(math.MaxInt64) // the first check can take a while, and the store must not count as full until then
 	return w
 }
 

@@ -43,6 +43,15 @@ func (s *Space) Of(user string) *SpaceUsage {
 	return total.(*SpaceUsage)
 }
 
+// Scarce reports whether the store is more than half full, so that the shares apply.
+func (s *Space) Scarce() bool {
+	if s.Measure == nil {
+		return false
+	}
+	used, free := s.Measure()
+	return used > free
+}
+
 // Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.
 func (s *Space) Check(p Payer, bytes int64) error {
 	if s.Measure == nil {

@@ -155,6 +155,15 @@ groups:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has {{ $value | humanizePercentage }} of its disk free."
           runbook_url: docs/operate/runbook.md#leasemqdiskspacelow
 
+      - alert: LeaseMQAbandonedSubscription
+        expr: broker_offline_subscription_bytes > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Offline subscriptions are filling the store of {{ $labels.leasemq_cluster }}, and {{ $labels.queue }} holds {{ $value | humanize1024 }}B."
+          runbook_url: docs/operate/runbook.md#leasemqabandonedsubscription
+
       - alert: LeaseMQSlowDisk
         expr: histogram_quantile(0.99, rate(broker_fsync_seconds_bucket[5m])) > 1
         for: 10m

@@ -270,6 +270,21 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", instance="a", severity="warning"}', value: 1 }
 
+  - name: LeaseMQAbandonedSubscription
+    interval: 1m
+    input_series:
+      - series: 'broker_offline_subscription_bytes{leasemq_cluster="prod", instance="a", queue="mqtt/retired"}'
+        values: 1000000000x20
+      - series: 'broker_offline_subscription_bytes{leasemq_cluster="prod", instance="a", queue="mqtt/rebooting"}'
+        values: 1000000000x2 stale
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQAbandonedSubscription", alertstate="firing"})
+        eval_time: 4m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQAbandonedSubscription", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", instance="a", queue="mqtt/retired", severity="warning"}', value: 1 }
+
   - name: LeaseMQSlowDisk
     interval: 1m
     input_series:

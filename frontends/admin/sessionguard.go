@@ -49,8 +49,15 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 		if err != nil {
 			return err
 		}
-		if len(bindings) == 0 && !belongsToSession(q) {
+		if belongsToSession(q) {
+			break
+		}
+		if len(bindings) == 0 {
 			return nil
+		}
+		// The offline members of a shared subscription create it again when they reconnect.
+		if stats, err := a.client.Stats(ctx, name); err != nil || stats.Consumers == 0 {
+			return err
 		}
 	case "queue.send", "queue.import", "binding.create", "binding.delete":
 		// always refused

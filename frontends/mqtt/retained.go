@@ -572,7 +572,8 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		} else {
 			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
 		}
-		if errors.Is(err, core.ErrDiskFull) {
+		shareUsed := kind == sourceReliable && errors.Is(err, core.ErrQuota)
+		if errors.Is(err, core.ErrDiskFull) || shareUsed {
 			r.noSpace = true
 		} else if err != nil {
 			return err

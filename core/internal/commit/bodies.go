@@ -169,6 +169,9 @@ func (t *BodyStore) add(batch *Batch, value []byte) (change.QID, change.Seq) {
 	return t.open.id, s
 }
 
+// Bytes returns the size of all shared bodies, which is partly an estimate. It needs no lock.
+func (t *BodyStore) Bytes() int64 { return t.bytes.Load() }
+
 func (t *BodyStore) resize(seg *bodySegment, bytes int) {
 	t.bytes.Add(int64(bytes - seg.bytes))
 	seg.bytes = bytes

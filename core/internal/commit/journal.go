@@ -33,6 +33,7 @@ type Journal struct {
 	// and sharedSpaceBytes for this queue.
 	space                        *budget.SpaceUsage
 	spaceBytes, sharedSpaceBytes int64
+	onResize                     func(total, shared int64)
 
 	qid       change.QID        // key space that currently stores the queue's messages
 	postponed []postponedRecord // delivery records whose write was postponed, oldest first
@@ -56,6 +57,8 @@ type Queue struct {
 	Ages     *lanes.AgeTracker
 	Meter    *meter.Meter
 	Space    *budget.SpaceUsage // of the queue's creator, including the queue's stored messages; may be nil
+	// OnResize, if set, gets the size of the queue's messages after each change, and the part that is in shared bodies.
+	OnResize func(total, shared int64)
 }
 
 // NewJournal returns the journal of a queue that is stored under qid with the given state. The journal belongs to the
@@ -71,6 +74,7 @@ func NewJournal(bodies *BodyStore, q Queue, qid change.QID, state record.QueueSt
 		space:            q.Space,
 		spaceBytes:       state.StoredBytes(),
 		sharedSpaceBytes: state.SharedBytes,
+		onResize:         q.OnResize,
 		qid:              qid,
 	}
 }
@@ -306,6 +310,9 @@ func (j *Journal) PayerBytes() int64 {
 
 // countSpace records how much of the creator's space the queue's messages now take, and how much of that is in shared bodies.
 func (j *Journal) countSpace(total, shared int64) {
+	if j.onResize != nil {
+		j.onResize(total, shared)
+	}
 	if j.space != nil {
 		j.space.Shared.Add(shared - j.sharedSpaceBytes)
 		j.space.Total.Add(total - j.spaceBytes)
