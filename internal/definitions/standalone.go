@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// kindConfigured has an entry for each kind of access rule that the files of a standalone broker had at its last start.
+// kindConfigured has an entry for each kind of definition that the files of a standalone broker had at its last start.
 const kindConfigured Kind = "configured"
 
 // dropFileRecords deletes the entries of a cluster's files from a store that was restored standalone, and returns the other
-// records. It warns about each kind of access rule that came from files before, and no longer does.
+// records. It warns about each kind of definition that came from files before, and no longer does.
 func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
 	edits := map[string][]byte{}
 	before := map[Kind]string{}
@@ -28,13 +28,16 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 			kept = append(kept, r)
 		}
 	}
-	for _, kind := range []Kind{KindUser, KindAccessKey, KindPermission, KindRole} {
+	for _, kind := range []Kind{KindUser, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy} {
 		mark := Entry{Key: Key{kindConfigured, string(kind)}, Source: Source{File: s.ownFiles().path(kind)}}
 		if mark.Source.File != "" && (!marked[kind] || before[kind] != mark.Source.File) {
 			edits[mark.storedName()] = Encode(mark)
 		} else if mark.Source.File == "" && before[kind] != "" {
-			s.opts.Logger.Warn("access rules that came from a file are no longer configured, and do not apply",
-				"kind", kind, "file", before[kind])
+			message := "access rules that came from a file are no longer configured, and do not apply"
+			if kind == KindQuota || kind == KindPolicy {
+				message = "settings that came from a file are no longer configured, and do not apply"
+			}
+			s.opts.Logger.Warn(message, "kind", kind, "file", before[kind])
 			edits[mark.storedName()] = nil
 		}
 	}
