@@ -14,23 +14,21 @@ import (
 // The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {
 	Name string `yaml:"-"`
-	// SQSDefaults gives a new queue the default retention of SQS, which policies and clients can override.
-	SQSDefaults bool `yaml:"-"`
 
 	FIFO              *bool          `yaml:"fifo" doc:"Deliver in order, with deduplication. Must match the name: a queue is FIFO if and only if its name ends in .fifo."`
 	Priority          *bool          `yaml:"priority" doc:"Deliver messages by priority, 0 to 9."`
 	VisibilityTimeout *time.Duration `yaml:"visibility_timeout" min:"0s" max:"12h" doc:"How long a received message is hidden from other consumers (default 30s)."`
 	Delay             *time.Duration `yaml:"delay" min:"0s" max:"365d" doc:"Delivery delay for new messages (default 0s)."`
 	ReceiveWait       *time.Duration `yaml:"receive_wait" min:"0s" max:"1h" doc:"Long-poll wait time of a receive (default 0s)."`
-	Retention         *time.Duration `yaml:"retention" min:"1ms" zero:"unlimited" doc:"How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue."`
+	Retention         *time.Duration `yaml:"retention" min:"1ms" zero:"unlimited" doc:"How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue and sqs.validation is not elasticmq."`
 	IdleExpiry        *time.Duration `yaml:"idle_expiry" min:"1ms" max:"3650d" zero:"unlimited" doc:"Delete the queue when it is empty and has been unused for this long (default unlimited). A durable subscription is deleted with its messages when it has been offline for this long."`
 	Prefetch          *int           `yaml:"prefetch" min:"0" max:"120000" doc:"Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP or OpenWire subscriber can choose another value."`
 	RetentionFrom     string         `yaml:"retention_from" oneof:"send|arrival" doc:"For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."`
 	MaxMessageSize    *int64         `yaml:"max_message_size" min:"1" unit:"bytes" zero:"unlimited" doc:"Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies."`
 	MaxMessages       *int64         `yaml:"max_messages" min:"1" max:"4611686018427387904" zero:"unlimited" doc:"Maximum number of messages (default unlimited)."`
 	MaxSize           *int64         `yaml:"max_size" min:"1" max:"4194304TiB" unit:"bytes" zero:"unlimited" doc:"Maximum total size of all messages (default unlimited)."`
-	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest|close" doc:"Policy when max_messages or max_size is reached (default reject). The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
-	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."`
+	Overflow          string         `yaml:"overflow" oneof:"reject|drop-oldest|close" doc:"Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other subscription. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages."`
+	ContentDedup      *bool          `yaml:"content_dedup" doc:"FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false). If this is not set, a queue that was created on first use treats such messages as unique, and other queues refuse them."`
 	DedupScope        string         `yaml:"dedup_scope" oneof:"queue|group" doc:"FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."`
 	DeliveryRecords   string         `yaml:"delivery_records" oneof:"async|sync" doc:"With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait."`
 	CopyTo            []string       `yaml:"copy_to" doc:"Up to 16 queues that receive a copy of each message sent to this queue."`

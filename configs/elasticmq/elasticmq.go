@@ -388,7 +388,7 @@ func (m *importer) restStats(v *hocon.Value) {
 
 func (m *importer) autoCreate(v *hocon.Value) {
 	enabled := m.enabled(v)
-	// ElasticMQ, unlike LeaseMQ, auto-creates queues without content deduplication.
+	// Without content deduplication, ElasticMQ refuses a FIFO message that has no deduplication ID.
 	q := configs.Queue{ContentDedup: new(false)}
 	m.each(v, "auto-create-queues", func(name string, v *hocon.Value) bool {
 		switch {
@@ -414,7 +414,7 @@ func (m *importer) autoCreate(v *hocon.Value) {
 
 func (m *importer) readQueues(v *hocon.Value) {
 	m.each(v, "queues", func(name string, v *hocon.Value) bool {
-		q := configs.Queue{Name: name, SQSDefaults: true}
+		q := configs.Queue{Name: name}
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {
 			q.Name += fifoSuffix // ElasticMQ also appends the missing suffix
@@ -599,7 +599,7 @@ func (m *importer) finishDeadLetters(q *configs.Queue, declared map[string]bool,
 		*d = configs.DeadLetter{}
 	case !declared[d.Queue]:
 		m.warn(source, "%s.deadLettersQueue: %s is not declared in queues and will be created", key, d.Queue)
-		m.out.PutQueue(configs.Queue{Name: d.Queue, SQSDefaults: true})
+		m.out.PutQueue(configs.Queue{Name: d.Queue})
 		declared[d.Queue] = true
 	}
 }

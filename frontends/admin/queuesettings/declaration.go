@@ -18,10 +18,6 @@ type Declaration struct {
 func Declare(q configs.Queue, setAttributes AttributeSetter) (*Declaration, error) {
 	stated := Declared(q)
 	cfg, err := stated.NewConfig(q.Name, setAttributes)
-	if err == nil && q.SQSDefaults {
-		cfg = settings.DefaultQueueConfig(cfg.Kind)
-		err = stated.Apply(&cfg, setAttributes)
-	}
 	return &Declaration{cfg, stated}, err
 }
 
