@@ -59,7 +59,8 @@ func TestDenyPolicyIsRejectedWithAccessKeys(t *testing.T) {
 
 	f.passwords = map[string]string{"alice": password}
 	f.reload()
-	f.await("a warning about the stored policy", func() bool { return f.logged("Deny statement", "queue=a-q") == 1 })
+	f.await("a warning about the stored policy", func() bool { return strings.Contains(f.admin("GET", "/api/v1/node"), "is closed to SQS clients") })
+	f.wantError(f.as("alice").(sqsClient).call("ReceiveMessage", onQueue("a-q")), "The queue a-q is closed")
 	const rejected = "Deny statements are not enforced"
 	for _, effect := range []string{"Deny", "deny", `\u0044eny`} {
 		f.wantError(set("b-q", effect), rejected)
@@ -68,10 +69,12 @@ func TestDenyPolicyIsRejectedWithAccessKeys(t *testing.T) {
 	_, err := f.tryAdmin("PATCH", "/api/v1/queues/b-q", `{"sqs_attributes":`+policy("Deny")+`}`)
 	f.wantError(err, rejected)
 	must(t, set("a-q", "Allow"))
+	must(t, f.as("alice").(sqsClient).call("ReceiveMessage", onQueue("a-q")))
+	f.await("the end of the warning", func() bool { return !strings.Contains(f.admin("GET", "/api/v1/node"), "is closed") })
 
 	const tlsOnly = `{"Statement":[{"Effect":"Deny","Principal":"*","Condition":{"Bool":{"aws:SecureTransport":"false"}}}]}`
 	must(t, f.as("alice").(sqsClient).call("CreateQueue", fmt.Sprintf(`{"QueueName":"new","Attributes":{"Policy":%q}}`, tlsOnly)))
-	f.await("a warning about the listener without TLS", func() bool { return f.logged("requires TLS is not enforced") == 1 })
+	must(t, f.as("alice").(sqsClient).call("ReceiveMessage", onQueue("new"))) // loopback counts as secure
 }
 
 func TestAuditRecordsCertificateLoginAndBackupDownload(t *testing.T) {

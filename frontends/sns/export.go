@@ -167,6 +167,10 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 		return err
 	}
 	r.DataProtectionPolicy = cmp.Or(e.DataProtectionPolicy, old.DataProtectionPolicy)
+	newPolicy := r.Attributes[attrPolicy] != old.Attributes[attrPolicy] || r.DataProtectionPolicy != old.DataProtectionPolicy
+	if newPolicy && r.restrictions().Deny != "" && im.aws.EnforcesPolicies() {
+		return errors.New(awswire.TextNoDeny)
+	}
 	save := func() error { return im.saveTopic(ctx, im.broker, r) }
 	if t == nil {
 		t = new(topic)
@@ -230,6 +234,7 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 	case old == nil || old.State == stateDeleted:
 		r := sub.subscriptionRecord
 		r.URLBase = im.ownURL()
+		r.Imported = true
 		if old != nil {
 			r.ID = old.ID
 		}
@@ -238,6 +243,12 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 				" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
 		}
 		im.add("create "+subject, func() error { return im.subscribe(ctx, im.broker, &r) })
+	case old.unattributed() && sub.User == nil:
+		r := old.subscriptionRecord
+		r.Attributes = sub.Attributes
+		r.DeadLetterUser = sub.DeadLetterUser
+		r.Imported = true
+		im.add("adopt "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
 	case old.exported().sameSettings(sub.exported()):
 	case old.Declared:
 		return errors.New("the subscription is declared in sns.topics; change it in the configuration file")

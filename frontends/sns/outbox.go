@@ -219,6 +219,12 @@ func (r *outboxRunner) attempt(
 	if failures <= policy.Retry.Retries {
 		var err error
 		retry, err = r.post(ctx, sub, policy, d, p)
+		if errors.Is(err, errNotAllowed) && len(r.dialer.allowed.Load().rules) == 0 {
+			// An absent setting, as after a restore without the configuration, is no reason to discard messages.
+			r.report(sub, outcomeRetried, err)
+			wait.For(ctx.Done(), time.Second)
+			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen}
+		}
 		if len(d.Topic) > 0 {
 			sub.outbox.window.observe(err == nil)
 			r.host.Traffic.Add(traffic.Delivered, 1)

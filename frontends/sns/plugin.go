@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,7 +45,7 @@ type Plugin struct {
 	sweepNow      chan struct{}           // see requestSweep
 	running       atomic.Pointer[service] // nil unless this node is the primary of shard 0
 
-	denyWarning, placeholderWarning, deliveryWarning loglimit.Limiter
+	placeholderWarning, deliveryWarning loglimit.Limiter
 }
 
 // New returns the plugin with its default configuration.
@@ -121,6 +122,11 @@ func (p *Plugin) Reload(config any) error {
 	allowed, err := parseAllowList(c.AllowedEndpoints, p.host.Dev)
 	if err != nil {
 		return fmt.Errorf("sns.allowed_endpoints: %w", err)
+	}
+	for i, t := range c.Topics {
+		if err := p.checkNewPolicy(attrPolicy, t.Attributes[attrPolicy]); err != nil {
+			return fmt.Errorf("sns.topics[%d]: %s", i, strings.TrimPrefix(err.Error(), textInvalid))
+		}
 	}
 	p.dialer.allowed.Store(allowed)
 	// The open connections were checked against the old list, so they must not be used again.

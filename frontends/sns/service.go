@@ -482,10 +482,11 @@ func (s *service) repairTopic(ctx context.Context, name string) error {
 	return s.declareFIFOQueue(ctx, &t.settings.Load().topicRecord)
 }
 
-// applyDeclared makes the topics and subscriptions agree with the configuration, unless that is unchanged.
+// applyDeclared makes the topics and subscriptions agree with the configuration, unless that is unchanged. A
+// configuration without topics, as after a restore on another machine, says nothing about them.
 func (s *service) applyDeclared(ctx context.Context) {
 	declared := s.declared.Load()
-	if declared == s.applied {
+	if declared == s.applied || len(*declared) == 0 {
 		return
 	}
 	var errs error
@@ -498,7 +499,7 @@ func (s *service) applyDeclared(ctx context.Context) {
 	}
 	for id, sub := range s.subscriptions {
 		if sub.Declared && !keep[id] && !keep[sub.Topic] {
-			errs = errors.Join(errs, s.deleteSubscription(ctx, s.broker, sub))
+			errs = errors.Join(errs, s.deleteUndeclared(ctx, sub))
 		}
 	}
 	s.tried = declared
@@ -507,6 +508,16 @@ func (s *service) applyDeclared(ctx context.Context) {
 	} else if ctx.Err() == nil {
 		s.host.Logger.Error("cannot apply the declared SNS topics; retrying", "error", errs)
 	}
+}
+
+// deleteUndeclared deletes a subscription that the configuration no longer lists.
+func (s *service) deleteUndeclared(ctx context.Context, sub *subscription) error {
+	if err := s.deleteSubscription(ctx, s.broker, sub); err != nil {
+		return err
+	}
+	s.host.Logger.Warn("SNS subscription removed, because sns.topics no longer lists it",
+		"topic", sub.Topic, "protocol", sub.Protocol, "endpoint", sub.loggedEndpoint())
+	return nil
 }
 
 // applyTopic applies one declared topic, and adds the IDs of its declared subscriptions to keep.

@@ -75,6 +75,8 @@ type subscriptionRecord struct {
 	State      string            `json:"state"`
 	// DeadLetterUser is the user who has chosen the dead-letter queue. If it is nil, User has.
 	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
+	// Imported means that an operator has imported the subscription. Without it, Declared or User, its author is unknown.
+	Imported bool `json:"imported,omitzero"`
 	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
@@ -278,6 +280,11 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	if err := wanted.Authorize(c); err != nil {
 		return err
 	}
+	if c != s.broker { // the operator may declare a subscription for any queue
+		if err := s.checkQueuePolicies(wanted.Queue, wanted.DeadLetterQueue); err != nil {
+			return err
+		}
+	}
 	policies := 0
 	for _, other := range s.topic(r.Topic).subscriptions {
 		if other.filter != nil && other.ID != r.ID && other.userName() == r.userName() {
@@ -465,6 +472,9 @@ func confirmSubscription(r *request) error {
 	if !r.Signed && sub.Region != "" && r.aws.Region(sub.Region) != r.aws.Region(r.Region) {
 		return invalid("Topic")
 	}
+	if err := r.checkPolicy(sub.topic); err != nil {
+		return err
+	}
 	authenticate := strings.EqualFold(r.params["AuthenticateOnUnsubscribe"], "true")
 	if authenticate && (r.Public || !r.Signed) {
 		return errUnsigned()
@@ -519,7 +529,7 @@ func (r *request) ownSubscription() (*subscription, error) {
 	case !r.owns(sub):
 		return sub, r.caller.Authorize(core.OnTopic(access.Manage, prefix+sub.Topic))
 	}
-	return sub, nil
+	return sub, r.checkPolicy(sub.topic)
 }
 
 // hasUnsubscribeURL reports whether a request with the ID of an HTTP subscription has all secrets of its UnsubscribeURL.
@@ -535,6 +545,11 @@ func unsubscribe(r *request) error {
 	}
 	allowedByURL := sub.isHTTP() && !sub.Authenticated && r.hasUnsubscribeURL(sub)
 	signedByOwner := r.Signed && r.owns(sub)
+	if allowedByURL || r.owns(sub) {
+		if err := r.checkPolicy(sub.topic); err != nil {
+			return err
+		}
+	}
 	switch {
 	case allowedByURL && sub.State == stateConfirmed && !signedByOwner:
 		// Anyone who has seen a message can do this, so the endpoint is told how to undo it.

@@ -57,6 +57,8 @@ type topicSettings struct {
 	arn      string // in the topic's own region; a response uses request.arn
 	maxBytes int
 	delivery topicDeliveryPolicy
+
+	restrictions awswire.Restrictions
 }
 
 func parseTopic(aws *awswire.Endpoint, r topicRecord) (t *topicSettings, err error) {
@@ -64,6 +66,7 @@ func parseTopic(aws *awswire.Endpoint, r topicRecord) (t *topicSettings, err err
 	if text := r.Attributes[attrMaxBytes]; text != "" {
 		t.maxBytes, _ = strconv.Atoi(text) // checked by set
 	}
+	t.restrictions = r.restrictions()
 	t.delivery, err = parseTopicDelivery(r.Attributes[attrDeliveryPolicy])
 	return t, err
 }
@@ -151,7 +154,7 @@ func isFeedbackAttribute(name string) bool {
 	return false
 }
 
-// checkDocument checks that a policy, which is stored but not enforced, is empty or a JSON object.
+// checkDocument checks that a policy is empty or a JSON object.
 func checkDocument(name, text string) error {
 	if v := jsontext.Value(text); text != "" && (len(text) > maxPolicyBytes || v.Kind() != '{' || !v.IsValid()) {
 		return invalid("%s: The value must be a JSON object of at most %d bytes.", name, maxPolicyBytes)
@@ -194,8 +197,11 @@ func (r *request) findTopic(parameter string, v access.Verb) (*topic, error) {
 		if v != 0 || !r.mayUse(name) {
 			err = r.caller.Authorize(core.OnTopic(cmp.Or(v, access.Read), prefix+name))
 		}
-		if t := r.topic(name); err != nil || t != nil {
-			return t, err
+		if err != nil {
+			return nil, err
+		}
+		if t := r.topic(name); t != nil {
+			return t, r.checkPolicy(t)
 		}
 	}
 	hint := r.aws.Mismatch(r.params[parameter])
@@ -225,9 +231,6 @@ func (r *request) storeTopic(record topicRecord, auditAction string) error {
 		return overLimit("TopicLimitExceeded", err)
 	}
 	r.caller.Audit(audit.Changed, auditAction, prefix+record.Name)
-	if strings.Contains(record.Attributes[attrPolicy]+record.DataProtectionPolicy, `"Deny"`) && r.denyWarning.Allow() {
-		r.host.Logger.Warn("topic policy with a Deny statement is not enforced; use the ACL file", "topic", record.Name)
-	}
 	return nil
 }
 
@@ -244,14 +247,22 @@ func createTopic(r *request) error {
 			return err
 		}
 	}
+	if t != nil {
+		if err := r.checkPolicy(t); err != nil {
+			return err
+		}
+	}
 	record := topicRecord{Name: name, Region: r.Region, DataProtectionPolicy: r.params["DataProtectionPolicy"]}.clone()
 	if err := setEach(given, record.set); err != nil {
+		return inAttributes(err)
+	}
+	if err := r.checkNewPolicy(attrPolicy, given[attrPolicy]); err != nil {
 		return inAttributes(err)
 	}
 	if err := r.addTags(&record); err != nil {
 		return err
 	}
-	err := checkDocument("DataProtectionPolicy", record.DataProtectionPolicy)
+	err := r.checkDataProtection(record.DataProtectionPolicy)
 	switch {
 	case err != nil:
 	case t == nil:
@@ -333,10 +344,14 @@ func getTopicAttributes(r *request) error {
 
 func setTopicAttributes(r *request) error {
 	return r.editTopic("TopicArn", func(t *topicRecord) error {
-		if r.params["AttributeName"] == attrFIFO {
+		name := r.params["AttributeName"]
+		if name == attrFIFO {
 			return invalid("AttributeName")
 		}
-		return t.set(r.params["AttributeName"], r.params["AttributeValue"])
+		if err := t.set(name, r.params["AttributeValue"]); err != nil || name != attrPolicy {
+			return err
+		}
+		return r.checkNewPolicy(name, t.Attributes[name])
 	})
 }
 
@@ -482,8 +497,16 @@ func getDataProtectionPolicy(r *request) error {
 func putDataProtectionPolicy(r *request) error {
 	return r.editTopic("ResourceArn", func(t *topicRecord) error {
 		t.DataProtectionPolicy = r.params["DataProtectionPolicy"]
-		return checkDocument("DataProtectionPolicy", t.DataProtectionPolicy)
+		return r.checkDataProtection(t.DataProtectionPolicy)
 	})
+}
+
+func (r *request) checkDataProtection(document string) error {
+	const name = "DataProtectionPolicy"
+	if err := checkDocument(name, document); err != nil {
+		return err
+	}
+	return r.checkNewPolicy(name, document)
 }
 
 // toJSON encodes a value that consists only of JSON's types.

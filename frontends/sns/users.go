@@ -30,7 +30,7 @@ func (s *subscription) describe() string {
 }
 
 // unattributed reports whether the subscription's author is unknown. Declaring or importing it adopts it.
-func (r *subscriptionRecord) unattributed() bool { return r.User == nil && !r.Declared }
+func (r *subscriptionRecord) unattributed() bool { return r.User == nil && !r.Declared && !r.Imported }
 
 // Webhooks implements [core.UserService].
 func (s *service) Webhooks(user string) (found []string) {

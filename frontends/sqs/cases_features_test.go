@@ -39,10 +39,10 @@ func settingCases() []rawCase {
 		fifo("ContentBasedDeduplication", "true"), fifo("DeduplicationScope", "messageGroup"), throughput, read("q.fifo", "FifoQueue", "true", makeFIFO),
 		read("q", "QueueArn", "arn:aws:sqs:us-east-1:000000000000:q", makeQ), created, modified,
 		read("q", "ApproximateNumberOfMessages", "2", fair...), read("q", "ApproximateNumberOfMessagesNotVisible", "1", fair...), read("q", "ApproximateNumberOfMessagesDelayed", "1", fair...),
-		{name: "setting/All", given: []string{makeQ}, action: "GetQueueAttributes", in: fmt.Sprintf(get, "q", "All"), only: awsJSON, json: `{"Attributes":{` + fmt.Sprintf(all, "q") + `"SqsManagedSseEnabled":"true"}}`},
+		{name: "setting/All", given: []string{makeQ}, action: "GetQueueAttributes", in: fmt.Sprintf(get, "q", "All"), only: awsJSON, json: `{"Attributes":{` + fmt.Sprintf(all, "q") + `"SqsManagedSseEnabled":"false"}}`},
 		{
 			name: "setting/All of FIFO", given: []string{makeFIFO}, action: "GetQueueAttributes", in: fmt.Sprintf(get, "q.fifo", "All"), only: awsJSON,
-			json: `{"Attributes":{` + fmt.Sprintf(all, "q.fifo") + `"FifoQueue":"true","ContentBasedDeduplication":"false","DeduplicationScope":"queue","FifoThroughputLimit":"perQueue","SqsManagedSseEnabled":"true"}}`,
+			json: `{"Attributes":{` + fmt.Sprintf(all, "q.fifo") + `"FifoQueue":"true","ContentBasedDeduplication":"false","DeduplicationScope":"queue","FifoThroughputLimit":"perQueue","SqsManagedSseEnabled":"false"}}`,
 		},
 		{name: "setting/unset", given: []string{makeQ}, action: "GetQueueAttributes", in: `{"QueueUrl":"q","AttributeNames":["Policy","RedrivePolicy","RedriveAllowPolicy","KmsMasterKeyId"]}`, json: "{}"},
 		{
@@ -71,7 +71,7 @@ func featureCases() []rawCase {
 	}
 	expired := []string{makeQ, sendX, receiveX, "advance 31s"}
 	return []rawCase{
-		{name: "feature/policy is not enforced", given: []string{makeQ, denied}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
+		{name: "feature/policy is not enforced without keys", given: []string{makeQ, denied}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`},
 		{name: "feature/encryption is echoed", given: []string{makeQ, `SetQueueAttributes {"QueueUrl":"q","Attributes":{"KmsMasterKeyId":"no-such-key"}}`}, action: "SendMessage", in: `{"QueueUrl":"q","MessageBody":"x"}`, then: []string{receiveX}},
 		{
 			name: "feature/names: literal prefix", given: []string{makeQ, attributes}, action: "ReceiveMessage", in: take("col.*"), only: awsJSON,

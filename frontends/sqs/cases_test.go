@@ -374,8 +374,11 @@ func (rc *rawCase) check(t *testing.T, p protocol, a *http.Response, body, plain
 	if got := a.Header.Get("Content-Type"); got != contentType {
 		t.Errorf("Content-Type is %q, want %q", got, contentType)
 	}
-	if hint := a.Header.Get("Retry-After"); (hint != "") != (want.status == 503) {
-		t.Errorf("Retry-After is %q with status %d; want the header if and only if the status is 503", hint, want.status)
+	temporary := want.status == 503 || want.status == 408 || rc.code == "RequestThrottled"
+	for _, header := range []string{"Retry-After", "x-amz-retry-after"} {
+		if hint := a.Header.Get(header); (hint != "") != temporary {
+			t.Errorf("%s is %q with status %d; want the header if and only if the failure is temporary", header, hint, want.status)
+		}
 	}
 	switch {
 	case rc.code != "" && p == awsJSON:

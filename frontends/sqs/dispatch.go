@@ -190,6 +190,7 @@ func (req *request) dispatchQuery() (string, error) {
 // run runs an action. The decoded parameters can be much larger than the body, and a long poll keeps them for up to 20
 // seconds, so the connection pays for them in the meantime.
 func (req *request) run(a action) error {
+	req.action = a.name
 	p := &req.params
 	account := req.reservation.Account
 	items := len(p.entries) + len(p.attributes) + len(p.tags) + len(p.one.attributes) + len(p.one.system)

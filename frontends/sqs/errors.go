@@ -1,9 +1,14 @@
 package sqs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
@@ -216,7 +221,7 @@ const textInternal = "The request could not be processed because of an internal 
 type failure struct {
 	fault      fault
 	message    string
-	retryAfter int   // Retry-After in seconds; omitted if 0
+	retryAfter int   // in seconds; if 0, the default of retryDelay applies
 	cause      error // underlying error, for logging
 }
 
@@ -225,6 +230,49 @@ func (f *failure) Error() string { return f.fault.info().code + ": " + f.message
 
 // Unwrap returns the error that caused f.
 func (f *failure) Unwrap() error { return f.cause }
+
+// status returns the HTTP status of the response.
+func (f *failure) status() int {
+	if f.fault == faultOverLimit && f.retryAfter > 0 {
+		return fasthttp.StatusServiceUnavailable // SDKs do not retry OverLimit with its usual status
+	}
+	return f.fault.info().status
+}
+
+// retryDelay returns how long the client should wait before it repeats the request, or 0 if waiting does not help.
+func (f *failure) retryDelay() time.Duration {
+	wait := f.retryAfter
+	switch f.fault {
+	case faultUnavailable:
+		wait = cmp.Or(wait, retrySeconds)
+	case faultThrottled, faultTimeout:
+		wait = 1
+	}
+	return time.Duration(wait) * time.Second
+}
+
+// The headers that ask a client to wait before a retry. Current AWS SDKs read only the second, and otherwise use up their
+// attempts within a quarter of a second.
+const (
+	retryAfterHeader    = "Retry-After"       // in seconds
+	awsRetryAfterHeader = "x-amz-retry-after" // in milliseconds
+)
+
+func setRetryDelay(h *fasthttp.ResponseHeader, delay time.Duration) {
+	if delay > 0 {
+		h.Set(retryAfterHeader, seconds(delay))
+		h.Set(awsRetryAfterHeader, strconv.FormatInt(delay.Milliseconds(), 10))
+	}
+}
+
+// lastingQuota converts an exceeded quota to an error that SDKs do not retry. Use it for changes to queues, whose quotas do
+// not free up by themselves.
+func lastingQuota(err error) error {
+	if errors.Is(err, core.ErrQuota) {
+		return &failure{fault: faultOverLimit, message: err.Error(), cause: err}
+	}
+	return err
+}
 
 // maxErrorBytes limits the length of an error message, which may quote request values.
 const maxErrorBytes = 2 << 10
@@ -281,7 +329,7 @@ type coreFault struct {
 	retryAfter int
 }
 
-// retrySeconds is the Retry-After value for temporary failures.
+// retrySeconds is the default delay after a temporary failure. It is the longest that AWS SDKs obey.
 const retrySeconds = 5
 
 // coreFaults returns the SQS error for every sentinel error of package core. For receipt handle errors,
@@ -315,8 +363,8 @@ func coreFaults() []coreFault {
 		{err: core.ErrNotHeld, fault: faultNotInFlight, message: "The message is not in flight."},
 		{err: core.ErrOverLimit, fault: faultOverLimit, message: "Too many messages are in flight."},
 		{err: quota.ErrRate, fault: faultThrottled},
-		{err: core.ErrQuota, fault: faultOverLimit},
-		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
+		{err: core.ErrQuota, fault: faultOverLimit, retryAfter: retrySeconds}, // but see lastingQuota
+		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full."},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},
 		{
@@ -324,22 +372,15 @@ func coreFaults() []coreFault {
 			fault: faultUnavailable,
 			message: "The store has reached storage.max_size or its memory limit. Sends are rejected, " +
 				"but messages can still be received and deleted.",
-			retryAfter: retrySeconds,
 		},
 		{
 			err:   core.ErrDiskFull,
 			fault: faultUnavailable,
 			message: "The node is low on disk space. Sends are rejected, " +
 				"but messages can still be received and deleted.",
-			retryAfter: retrySeconds,
 		},
-		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped.", retryAfter: retrySeconds},
-		{
-			err:        core.ErrDraining,
-			fault:      faultUnavailable,
-			message:    "The node is shutting down.",
-			retryAfter: retrySeconds,
-		},
+		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped."},
+		{err: core.ErrDraining, fault: faultUnavailable, message: "The node is shutting down."},
 		{
 			err:        core.ErrNotPrimary,
 			fault:      faultUnavailable,
@@ -347,7 +388,7 @@ func coreFaults() []coreFault {
 			retryAfter: 1,
 		},
 		{err: core.ErrShardUnavailable, fault: faultUnavailable, retryAfter: 1},
-		{err: core.ErrOutcomeUnknown, fault: faultInternal},
+		{err: core.ErrOutcomeUnknown, fault: faultInternal, retryAfter: 1},
 		{err: core.ErrCrossShard, fault: faultInvalidParameter},
 		{err: core.ErrCorrupt, fault: faultInternal, message: "The stored queue data is corrupt."},
 		{
@@ -380,20 +421,10 @@ func coreFaults() []coreFault {
 		{err: core.ErrNoService, fault: faultUnknownAction, message: "SNS is turned off by the setting sns.enabled."},
 		{err: core.ErrNoBinding, fault: faultNotFound},
 		{err: core.ErrTooManyBindings, fault: faultOverLimit},
-		{err: core.ErrNotGranted, fault: faultUnavailable, message: textShortOfMemory, retryAfter: retrySeconds},
+		{err: core.ErrNotGranted, fault: faultUnavailable, message: textShortOfMemory},
 		// The request was interrupted by shutdown.
-		{
-			err:        context.Canceled,
-			fault:      faultUnavailable,
-			message:    "The node is shutting down.",
-			retryAfter: retrySeconds,
-		},
-		{
-			err:        context.DeadlineExceeded,
-			fault:      faultUnavailable,
-			message:    "The request took too long.",
-			retryAfter: retrySeconds,
-		},
+		{err: context.Canceled, fault: faultUnavailable, message: "The node is shutting down."},
+		{err: context.DeadlineExceeded, fault: faultUnavailable, message: "The request took too long."},
 	}
 }
 

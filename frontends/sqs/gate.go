@@ -84,8 +84,7 @@ func (g *gate) enter() *generation {
 func (g *gate) handle(rc *fasthttp.RequestCtx) {
 	current := g.enter()
 	if current == nil {
-		rc.Error("The node is shutting down.", fasthttp.StatusServiceUnavailable)
-		closeAfter(rc)
+		g.current.Load().server.refuse(rc, asFailure(context.Canceled))
 		return
 	}
 	if c, ok := rc.Conn().(*conn); ok && c.server != current.server {

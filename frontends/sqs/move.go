@@ -76,7 +76,10 @@ func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
 		return core.Queue{}, noResource(parameter, req.server.endpoint.Mismatch(arn.view()))
 	}
 	q, err := req.client.Queue(uncancelable(), name)
-	return q, mapNoQueue(err, parameter)
+	if err != nil {
+		return q, mapNoQueue(err, parameter)
+	}
+	return q, req.enforcePolicy(&q, req.action)
 }
 
 func noResource(parameter, hint string) error {
@@ -105,6 +108,9 @@ func startMessageMoveTask(req *request) error {
 	if err != nil {
 		return err
 	}
+	if err := req.enforcePolicy(&source, "ReceiveMessage"); err != nil {
+		return err
+	}
 	o := core.MoveOptions{Source: source.Name, Rate: int(p.rate.n)}
 	// The source of a move task must be a dead-letter queue. Look for a queue that sends its dead letters there.
 	//
@@ -120,6 +126,9 @@ func startMessageMoveTask(req *request) error {
 	if p.destination != nil {
 		destination, err := req.moveQueue(p.destination, "DestinationArn")
 		if err != nil {
+			return err
+		}
+		if err := req.enforcePolicy(&destination, "SendMessage"); err != nil {
 			return err
 		}
 		if err := req.checkMove(&source, &destination); err != nil {

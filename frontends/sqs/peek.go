@@ -52,6 +52,9 @@ func peekMessages(req *request) error {
 	if err != nil {
 		return err
 	}
+	if err := req.enforcePolicy(&q, peekedAction); err != nil {
+		return err
+	}
 	states, err := req.params.peekStates()
 	if err != nil {
 		return err

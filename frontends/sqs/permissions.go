@@ -2,21 +2,14 @@ package sqs
 
 import (
 	"bytes"
-	"context"
-	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/internal/awswire"
-	"github.com/leasemq/broker/internal/loglimit"
-	"github.com/leasemq/broker/internal/wait"
 )
 
 // Limits on a queue's Policy attribute and on the parameters of AddPermission.
@@ -101,7 +94,7 @@ func (l *oneOrMore) UnmarshalJSON(b []byte) error {
 	return json.Unmarshal(b, &(*l)[0])
 }
 
-// addPermission adds a statement to the queue's policy. Policies are stored and returned but not enforced.
+// addPermission adds a statement to the queue's policy. It grants nothing, because the ACL decides.
 func addPermission(req *request) error {
 	q, err := req.queue()
 	if err != nil {
@@ -328,120 +321,4 @@ func (p *policy) encode() string {
 		b = append(b, s...)
 	}
 	return string(append(b, "]}"...))
-}
-
-// These constants limit the scan in warnAboutDenyPolicies. The broker does not enforce Deny statements in SQS policies,
-// so a new primary scans all queues and logs a warning for policies that have one. The scan pauses after each page of
-// queues, so that it does not slow down a failover.
-const (
-	denyScanPage    = 100
-	denyScanPause   = 50 * time.Millisecond
-	maxDenyWarnings = 100
-)
-
-// checkNoDeny returns an error if an SQS access policy has a Deny statement. SQS requests ignore the error if no access
-// keys are configured.
-//
-// The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe
-// that the queue is protected. The exception is a statement that denies only requests without TLS, because compliance
-// checks demand it and the choice of listeners can fulfill it. requiresTLS reports whether there is one.
-func checkNoDeny(document string) (requiresTLS bool, err error) {
-	p, err := parsePolicy(document)
-	if err != nil {
-		return false, nil // checkPolicy reports malformed documents
-	}
-	for _, statement := range p.statements {
-		var s struct{ Effect oneOrMore }
-		err := json.Unmarshal(statement, &s, json.MatchCaseInsensitiveNames(true))
-		if err != nil {
-			return false, invalidAttribute(attrPolicy)
-		}
-		for _, effect := range s.Effect {
-			if !strings.EqualFold(strings.TrimSpace(effect), "Deny") {
-				continue
-			}
-			if !appliesOnlyWithoutTLS(statement) {
-				const reason = "Deny statements are not enforced. Restrict access with acl_file instead."
-				return false, invalidAttributeFor(attrPolicy, reason)
-			}
-			requiresTLS = true
-		}
-	}
-	return requiresTLS, nil
-}
-
-// appliesOnlyWithoutTLS reports whether a statement has the condition that aws:SecureTransport is false. All conditions
-// of a statement must hold, so the others can only narrow it.
-func appliesOnlyWithoutTLS(statement jsontext.Value) bool {
-	var s struct{ Condition map[string]map[string]any }
-	if json.Unmarshal(statement, &s) != nil {
-		return false
-	}
-	for _, operator := range []string{"Bool", "BoolIfExists", "StringEquals"} {
-		for key, value := range s.Condition[operator] {
-			if list, ok := value.([]any); ok && len(list) == 1 {
-				value = list[0]
-			}
-			if strings.EqualFold(key, "aws:SecureTransport") && strings.EqualFold(fmt.Sprint(value), "false") {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// tlsPolicyWarning warns about policies that require TLS. The zero value logs nothing, and is for a broker that serves
-// SQS only over TLS.
-type tlsPolicyWarning struct {
-	logger *slog.Logger
-	limit  loglimit.Limiter
-}
-
-func (w *tlsPolicyWarning) init(c *Config, logger *slog.Logger) {
-	if c.Listen != "" || len(c.ExtraPorts) > 0 {
-		w.logger = logger
-	}
-}
-
-func (w *tlsPolicyWarning) log() {
-	if w.logger != nil && w.limit.Allow() {
-		w.logger.Warn("SQS policy that requires TLS is not enforced; serve SQS only on sqs.tls_listen")
-	}
-}
-
-// warnAboutDenyPolicies waits until access keys are configured, and then logs the queues that have a Deny policy.
-func (s *server) warnAboutDenyPolicies(ctx context.Context) {
-	select {
-	case <-s.keysSet:
-	case <-ctx.Done():
-		return
-	}
-	client := s.broker.Client(core.Principal{Broker: true})
-	for after, warnings := "", 0; warnings < maxDenyWarnings; {
-		names, err := client.Queues(ctx, "", after, denyScanPage)
-		for _, name := range names {
-			after = name
-			if client.ReservedQueue(name) {
-				continue
-			}
-			q, err := client.Queue(ctx, name)
-			if err != nil {
-				continue
-			}
-			requiresTLS, err := checkNoDeny(q.Config.Attributes[attrPolicy])
-			if requiresTLS {
-				s.tlsWarning.log()
-			}
-			if err != nil {
-				s.host.Logger.Warn("SQS policy has a Deny statement that is not enforced; use acl_file", "queue", name)
-				warnings++
-			}
-		}
-		if err != nil || len(names) < denyScanPage {
-			return
-		}
-		if !wait.For(ctx.Done(), denyScanPause) {
-			return
-		}
-	}
 }

@@ -19,10 +19,9 @@ import (
 
 // Plugin is the SQS frontend.
 type Plugin struct {
-	config     Config
-	host       plugins.Host
-	latency    *prometheus.HistogramVec
-	tlsWarning tlsPolicyWarning
+	config  Config
+	host    plugins.Host
+	latency *prometheus.HistogramVec
 
 	mu      sync.Mutex
 	keys    *keySet // nil if signatures are not checked
@@ -88,7 +87,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	e.URLBase = c.URLBase
 	e.Lenient = c.lenient()
 	e.EncodeMQTT = c.MQTTPayload == "base64"
-	p.tlsWarning.init(&p.config, host.Logger)
+	e.EnforcesPolicies = p.enforcesPolicies
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
@@ -164,7 +163,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	for _, ln := range listeners {
 		group.Go(func() error { return s.serve(g, ln) })
 	}
-	s.warnAboutDenyPolicies(ctx)
+	s.survey(ctx)
 	<-ctx.Done()
 	return group.Wait()
 }

@@ -52,22 +52,30 @@ func (req *request) sendQueue() (core.Queue, error) {
 // polling. Because the queue is recreated, the consumer gets ReceiptHandleIsInvalid instead.
 func (req *request) consumeQueue() (string, error) {
 	name, err := req.queueName()
-	if err == nil && req.server.config.AutoCreate != "never" {
-		// Create a missing queue before the operation, not after the operation has failed with ErrNoQueue. That error
-		// also ends a long poll whose queue is deleted while it waits, and creating the queue in response would undo
-		// the deletion.
-		_, err = req.queueNamed(name, true)
+	if err != nil {
+		return name, err
 	}
+	if req.server.config.AutoCreate == "never" {
+		return name, req.enforcePolicyOf(name)
+	}
+	// Create a missing queue before the operation, not after the operation has failed with ErrNoQueue. That error
+	// also ends a long poll whose queue is deleted while it waits, and creating the queue in response would undo
+	// the deletion.
+	_, err = req.queueNamed(name, true)
 	return name, err
 }
 
-// queueNamed looks up a queue, creating it if it is missing and the create flag is set.
+// queueNamed looks up a queue, creating it if it is missing and the create flag is set. It fails if the queue's policy
+// forbids the request.
 func (req *request) queueNamed(name string, create bool) (core.Queue, error) {
 	q, err := req.client.Queue(uncancelable(), name)
 	if errors.Is(err, core.ErrNoQueue) && create && validQueueName(name) {
-		return req.autoCreate(name)
+		q, err = req.autoCreate(name)
 	}
-	return q, err
+	if err != nil {
+		return q, err
+	}
+	return q, req.enforcePolicy(&q, req.action)
 }
 
 // autoCreate creates a queue on first use. It is not called for DeleteQueue, for peeks or for actions that take an ARN,
@@ -77,16 +85,11 @@ func (req *request) autoCreate(name string) (core.Queue, error) {
 	if strings.HasSuffix(name, fifoSuffix) {
 		kind = settings.KindFIFO
 	}
-	cfg := settings.DefaultQueueConfig(kind)
-	// Enable content-based deduplication on an auto-created FIFO queue, so that sends need no deduplication ID.
-	cfg.ContentDedup = kind == settings.KindFIFO
-	if cfg.ContentDedup {
-		cfg.SaveDefaults()
-	}
+	cfg := req.server.config.queueDefaults(kind)
 	req.client.ApplyVirtualDefaults(name, &cfg)
 	cfg.AutoCreated = true
 	q, _, err := req.client.Declare(uncancelable(), name, cfg)
-	return q, err
+	return q, lastingQuota(err)
 }
 
 func createQueue(req *request) error {
@@ -110,15 +113,38 @@ func createQueue(req *request) error {
 			err = req.compareConfig(&q, cfg) // another client created the queue concurrently
 		}
 	case err == nil:
-		err = req.compareConfig(&q, cfg)
-		if err != nil && len(q.Config.Inherited) > 0 && req.overridePolicies(q, cfg) {
-			err = nil
-		}
+		err = req.createAgain(q, cfg)
 	}
 	if err != nil {
-		return err
+		return lastingQuota(err)
 	}
 	return req.writeQueueURL("CreateQueue", name)
+}
+
+// createAgain handles a CreateQueue request for the existing queue q.
+func (req *request) createAgain(q core.Queue, requested settings.QueueConfig) error {
+	if err := req.enforcePolicy(&q, req.action); err != nil {
+		return err
+	}
+	err := req.compareConfig(&q, requested)
+	mayOverride := len(q.Config.Inherited) > 0 || q.Config.GeneratesDedupIDs()
+	if err != nil && mayOverride && req.overridePolicies(q, requested) {
+		err = nil
+	}
+	if err == nil && requested.Attributes[attrManagedEncryption] == "true" && leavesEncryptionOpen(&q.Config) {
+		// Provisioning tools read the attribute back. A client that may not change the queue still gets its URL.
+		_, _ = req.client.Configure(uncancelable(), q.Name, func(own *settings.QueueConfig) error {
+			own.Attributes = maps.Clone(own.Attributes)
+			storeAttribute(own, attrManagedEncryption, "true")
+			return nil
+		})
+	}
+	return err
+}
+
+// leavesEncryptionOpen reports whether nobody has chosen a type of encryption for a queue, or chosen none.
+func leavesEncryptionOpen(c *settings.QueueConfig) bool {
+	return c.Attributes[attrManagedEncryption] == "" && c.Attributes[attrKMSKey] == ""
 }
 
 // overridePolicies handles a CreateQueue request whose attributes differ from those of the existing queue q. It returns
@@ -127,9 +153,13 @@ func createQueue(req *request) error {
 // repeats the same CreateQueue call at every start.
 //
 // This happens if something else created the queue, such as the configuration file or auto-creation. The application's
-// calls then matched the default values without making them explicit, so a later policy can change them.
+// calls then matched the default values without making them explicit, so a later policy can change them. Likewise,
+// the request may turn on content-based deduplication for an auto-created queue.
 func (req *request) overridePolicies(q core.Queue, requested settings.QueueConfig) bool {
 	_, err := req.client.Configure(uncancelable(), q.Name, func(own *settings.QueueConfig) error {
+		if own.GeneratesDedupIDs() {
+			own.ContentDedup = requested.ContentDedup
+		}
 		own.SetExplicit(requested.Explicit...)
 		q.Config = *own
 		return req.compareConfig(&q, requested)
@@ -154,7 +184,7 @@ func (req *request) newConfig(name string) (settings.QueueConfig, error) {
 	if err != nil {
 		return settings.QueueConfig{}, err
 	}
-	cfg := settings.DefaultQueueConfig(kind)
+	cfg := req.server.config.queueDefaults(kind)
 	req.client.ApplyVirtualDefaults(name, &cfg)
 	if err := req.applyAttributes(&cfg, name, true); err != nil {
 		return cfg, err
@@ -220,9 +250,13 @@ func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConf
 	w := core.Queue{Name: present.Name, Config: wanted}
 	for _, a := range req.params.attributes {
 		name := a.name.view()
-		if req.server.config.lenient() &&
-			!slices.Contains([]string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}, name) {
-			continue // ElasticMQ does not compare the others, so the imported file cannot declare them
+		comparedByElasticMQ := []string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}
+		protects := name == attrPolicy && req.server.enforcesPolicies()
+		if req.server.config.lenient() && !protects && !slices.Contains(comparedByElasticMQ, name) {
+			continue // an imported file cannot declare it
+		}
+		if name == attrManagedEncryption && leavesEncryptionOpen(&present.Config) {
+			continue // true is the default on AWS, and false here
 		}
 		if name == attrRetention &&
 			wanted.Retention == settings.DefaultRetention &&
@@ -299,6 +333,9 @@ func getQueueURL(req *request) error {
 func deleteQueue(req *request) error {
 	name, err := req.queueName()
 	if err != nil {
+		return err
+	}
+	if err := req.enforcePolicyOf(name); err != nil {
 		return err
 	}
 	if err := req.client.Delete(uncancelable(), name); err != nil {
@@ -413,7 +450,7 @@ func setQueueAttributes(req *request) error {
 // name of the SQS action being handled.
 func (req *request) configure(action, queue string, edit func(*settings.QueueConfig) error) error {
 	if _, err := req.client.Configure(uncancelable(), queue, edit); err != nil {
-		return err
+		return lastingQuota(err)
 	}
 	req.response.void(action, req.id())
 	return nil

@@ -151,7 +151,7 @@ func storedAttribute(c *settings.QueueConfig, name string) (value string, ok boo
 	case name == attrManagedEncryption && hasKey:
 		return "false", true
 	case name == attrManagedEncryption && !ok:
-		return "true", true
+		return "false", true // unlike on AWS, because nothing is encrypted
 	case name == attrKMSReuse && hasKey && !ok:
 		return defaultKMSReuse, true
 	case name == attrKMSReuse && !hasKey && value == defaultKMSReuse:
@@ -286,9 +286,7 @@ func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. "+
 			"You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
-		// This request sets a KMS key, so turn SQS-managed encryption off. Store "false" explicitly, because the
-		// default is "true" for a queue without a key. Otherwise, removing the key later would turn SQS-managed
-		// encryption on.
+		// A KMS key replaces SQS-managed encryption, which stays off if the key is removed later.
 		storeAttribute(cfg, attrManagedEncryption, "false")
 	case asked.managed:
 		delete(cfg.Attributes, attrKMSKey)
@@ -327,13 +325,10 @@ func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, 
 		cfg.MaxMessageBytes = n
 		return nil
 	case attrPolicy:
-		requiresTLS, err := checkNoDeny(value)
-		if err != nil && req.server.keys.Load() != nil {
+		if err := setStoredAttribute(cfg, name, value); err != nil || !req.server.enforcesPolicies() {
 			return err
 		}
-		if requiresTLS {
-			req.server.tlsWarning.log()
-		}
+		return checkNoDeny(value)
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
 	case attrRedriveAllow:
@@ -459,9 +454,8 @@ func (p *Plugin) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool 
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
 // [core.ErrInvalidConfig].
 //
-// The broker does not enforce the Policy attribute, so SetAttributes rejects a Deny statement, unless it only requires
-// TLS. Unlike the SQS API, it does so even without access keys. Otherwise, a reload that adds keys would invalidate the
-// queues that the configuration declares.
+// SetAttributes rejects a Deny statement that the broker cannot enforce. Unlike the SQS API, it does so even without access
+// keys. Otherwise, a reload that adds keys would invalidate the queues that the configuration declares.
 func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]string) error {
 	next := *cfg
 	next.Attributes = nil
@@ -491,12 +485,8 @@ func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]
 	if err := reconcile(&next, sse); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
-	requiresTLS, err := checkNoDeny(attributes[attrPolicy])
-	if err != nil {
+	if err := checkNoDeny(attributes[attrPolicy]); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
-	}
-	if requiresTLS {
-		p.tlsWarning.log()
 	}
 	*cfg = next
 	return nil

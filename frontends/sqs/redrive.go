@@ -108,7 +108,7 @@ func (req *request) checkDeadLetterQueue(cfg *settings.QueueConfig, name string,
 		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy "+
 			"attribute prevents you from completing this request.")
 	}
-	return nil
+	return req.checkOpen(&dlq)
 }
 
 // allowsDeadLetter reports whether a dead-letter queue's RedriveAllowPolicy accepts the named source queue.

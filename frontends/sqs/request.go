@@ -8,7 +8,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"time"
 
@@ -37,6 +36,7 @@ type request struct {
 	alive  func() bool      // req.peerAlive, stored once so that passing it as a callback does not allocate
 	grant  func(int64) bool // req.grantBytes, stored once so that passing it as a callback does not allocate
 
+	action    string        // the name of the SQS action, once it runs
 	trust     message.Trust // message.Foreign unless the request comes from a LeaseMQ bridge
 	claim     sigv4.Claim
 	requestID [36]byte
@@ -46,6 +46,7 @@ type request struct {
 	arena       arena
 	params      params
 	response    responseWriter
+	lastPolicy  parsedPolicy // kept when the request is reused
 
 	attributes  []core.Attribute
 	order       []int // indexes into attributes, sorted by name for the MD5 digest
@@ -188,13 +189,11 @@ func (req *request) fail(f *failure) string {
 	info := f.fault.info()
 	req.logFailure(f)
 	req.response.fail(f, req.id())
-	req.http.SetStatusCode(info.status)
+	req.http.SetStatusCode(f.status())
 	if !req.response.query() {
 		req.http.Response.Header.Set("x-amzn-query-error", info.code+";"+info.side())
 	}
-	if f.retryAfter > 0 {
-		req.http.Response.Header.Set("Retry-After", strconv.Itoa(f.retryAfter))
-	}
+	setRetryDelay(&req.http.Response.Header, f.retryDelay())
 	if info.status == fasthttp.StatusRequestEntityTooLarge || info.status == fasthttp.StatusRequestTimeout {
 		closeAfter(req.http)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/valyala/fasthttp"
 
@@ -82,6 +83,9 @@ func (c stateCall) run(ctx context.Context, rc *fasthttp.RequestCtx) {
 		status = fasthttp.StatusBadRequest
 	}
 	c.activity.Report(activity.Event{Kind: activity.Refused, Detail: c.action, Reason: err.Error()})
+	if status == fasthttp.StatusServiceUnavailable {
+		setRetryDelay(&rc.Response.Header, retrySeconds*time.Second)
+	}
 	rc.SetStatusCode(status)
 	rc.SetBodyString(err.Error() + "\n")
 }

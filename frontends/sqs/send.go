@@ -179,7 +179,7 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 		switch {
 		case q.Config.Kind == settings.KindFIFO && e.group == nil:
 			return fail(faultInvalidParameter, textNoGroup)
-		case q.Config.Kind == settings.KindFIFO && e.dedupID == nil && !q.Config.ContentDedup:
+		case e.dedupID == nil && q.Config.RequiresDedupID():
 			return fail(faultInvalidParameter, textNoDedupID)
 		}
 		total += messageBytes(e)
@@ -262,7 +262,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if err := m.ApplyAttributes(); err != nil {
 		return d, fail(faultInvalidMessageContents, "Invalid message: %v.", err)
 	}
-	if len(m.Body) != len(e.body) && q.Config.Kind == settings.KindFIFO && m.DedupID == "" {
+	if len(m.Body) != len(e.body) && q.Config.Kind == settings.KindFIFO && q.Config.ContentDedup && m.DedupID == "" {
 		sum := sha256.Sum256(e.body) // the core would hash the decoded body
 		m.DedupID = hex.EncodeToString(sum[:])
 	}
@@ -324,7 +324,7 @@ func checkGroup(q *core.Queue, e *entry) error {
 		return invalidGroup(e.group, "MessageGroupId")
 	}
 	if e.dedupID == nil {
-		if q.Config.Kind == settings.KindFIFO && !q.Config.ContentDedup {
+		if q.Config.RequiresDedupID() {
 			return fail(faultInvalidParameter, textNoDedupID)
 		}
 		return nil

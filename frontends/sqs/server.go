@@ -69,9 +69,9 @@ type server struct {
 	buffers         bufpool.Pool           // for large request and response bodies
 	bodyDigests     *digestCache
 	purged, deleted cooldowns
-	buffered        atomic.Int64 // bytes in large responses that are being built or written
+	buffered        atomic.Int64             // bytes in large responses that are being built or written
+	closed          atomic.Pointer[[]string] // the warnings about closed queues; see survey
 	accountWarning  sync.Once
-	tlsWarning      *tlsPolicyWarning
 	tooLarge        *frontends.SampledLogger
 	failures        loglimit.Limiter
 }
@@ -89,7 +89,6 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 		bodyDigests: newDigestCache(),
 		tooLarge:    frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
 		failures:    loglimit.Limiter{Burst: loglimit.FailureBurst},
-		tlsWarning:  &p.tlsWarning,
 	}
 	for _, a := range actions {
 		s.actions[a.name] = a
@@ -102,11 +101,12 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 // when g.ctx is canceled or the engine starts to shut down.
 func (s *server) serve(g *gate, ln net.Listener) error {
 	l := frontends.NewListener(ln, frontends.Limits{
-		Connections: s.config.maxConnections,
-		Evict:       true,
-		Refusal:     refusal(),
-		Memory:      s.host.Memory,
-		ConnBytes:   connBytes,
+		Connections:   s.config.maxConnections,
+		Evict:         true,
+		Refusal:       s.refusal(),
+		RefuseOverTLS: true,
+		Memory:        s.host.Memory,
+		ConnBytes:     connBytes,
 	}, s.host.Logger)
 	http := s.newHTTP(g)
 	served := make(chan error, 1)
@@ -244,10 +244,16 @@ func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 		c.Activity().Refuse(f)
 		c.Activity().SetCause(f)
 	}
+	s.refuse(rc, f)
+}
+
+// refuse responds with an error to a request that has not been dispatched, and closes its connection.
+func (s *server) refuse(rc *fasthttp.RequestCtx, f *failure) {
 	req := s.requests.Get().(*request)
 	req.http = rc
 	req.beginResponse()
 	req.response.xml = true
+	req.exposeToOrigin()
 	req.fail(f)
 	closeAfter(rc)
 	req.finish()
@@ -264,13 +270,18 @@ func isTimeout(err error) bool {
 }
 
 // refusal returns the raw HTTP response that a new client gets when the server has reached its connection limit.
-func refusal() []byte {
+func (s *server) refusal() []byte {
 	w := responseWriter{xml: true}
 	f := fail(faultUnavailable, "The server has reached its connection limit.")
 	w.fail(f, "-")
-	return fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\n"+
-		"Retry-After: %d\r\nConnection: close\r\n\r\n%s",
-		contentXML, len(w.b), retrySeconds, w.b)
+	b := fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\n",
+		contentXML, len(w.b))
+	b = fmt.Appendf(b, "%s: %s\r\n", retryAfterHeader, seconds(f.retryDelay()))
+	b = fmt.Appendf(b, "%s: %d\r\n", awsRetryAfterHeader, f.retryDelay().Milliseconds())
+	if len(s.host.Protocols.AllowedOrigins) > 0 { // the origin is unknown, but the response has no secrets
+		b = append(b, "Access-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: "+exposedHeaders+"\r\n"...)
+	}
+	return fmt.Appendf(b, "Connection: close\r\n\r\n%s", w.b)
 }
 
 // allowedOrigin returns the request's Origin header if allowed_origins allows it, and nil otherwise.
@@ -282,13 +293,14 @@ func (req *request) allowedOrigin() []byte {
 	return nil
 }
 
-// cors adds the CORS response headers if the request's origin is allowed. It returns true if the request was a CORS
-// preflight and needs no further handling. Preflight requests skip authentication, because browsers never sign them.
-func (req *request) cors() bool {
+// exposedHeaders lists the response headers that browser scripts may read. AWS SDKs need Date to correct for clock skew.
+const exposedHeaders = "x-amzn-RequestId, x-amzn-query-error, Date, " + retryAfterHeader + ", " + awsRetryAfterHeader
+
+// exposeToOrigin adds the CORS response headers if the request's origin is allowed, and reports whether it is.
+func (req *request) exposeToOrigin() bool {
 	if len(req.server.host.Protocols.AllowedOrigins) == 0 {
 		return false
 	}
-	in := &req.http.Request.Header
 	out := &req.http.Response.Header
 	out.Set("Vary", "Origin")
 	origin := req.allowedOrigin()
@@ -296,11 +308,18 @@ func (req *request) cors() bool {
 		return false
 	}
 	out.SetBytesV("Access-Control-Allow-Origin", origin)
-	// Let browser scripts read these response headers. AWS SDKs need Date to correct for clock skew.
-	out.Set("Access-Control-Expose-Headers", "x-amzn-RequestId, x-amzn-query-error, Date, Retry-After")
-	if !req.http.IsOptions() {
+	out.Set("Access-Control-Expose-Headers", exposedHeaders)
+	return true
+}
+
+// cors calls exposeToOrigin. It returns true if the request was a CORS preflight and needs no further handling. Preflight
+// requests skip authentication, because browsers never sign them.
+func (req *request) cors() bool {
+	if !req.exposeToOrigin() || !req.http.IsOptions() {
 		return false
 	}
+	in := &req.http.Request.Header
+	out := &req.http.Response.Header
 	out.Set("Access-Control-Allow-Methods", "GET, POST")
 	out.SetBytesV("Access-Control-Allow-Headers", in.Peek("Access-Control-Request-Headers"))
 	out.Set("Access-Control-Max-Age", "600")

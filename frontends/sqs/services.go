@@ -108,6 +108,8 @@ func (req *request) callSNS(public bool) (name string, err error) {
 		Signed:  req.isSigned(),
 		Public:  public,
 		Region:  req.requestedRegion(),
+
+		Insecure: !req.isSecure(),
 	}
 	if !public {
 		call.Body = req.body

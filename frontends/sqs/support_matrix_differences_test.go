@@ -60,8 +60,9 @@ func docDifferences() []docRow {
 			"setting/ApproximateNumberOfMessages", "setting/ApproximateNumberOfMessagesNotVisible", "setting/ApproximateNumberOfMessagesDelayed"),
 		differs("Queue changes are immediate", "Deletes and purges take effect before the response; on AWS a deletion can take 60 seconds. The 60-second waits between purges and before reusing a name do not survive a restart, and `sqs.validation: relaxed` disables them.",
 			"action/DeleteQueue", "feature/purge removes all messages", "limit/relaxed/*"),
-		differs("Policies are not enforced", "Policies, including AddPermission statements, are validated, stored and returned so that Terraform finds no drift, but have no effect. With access keys, a Deny statement is rejected with `InvalidAttributeValue`, unless it only requires TLS. Use [`acl_file`](../deploy/permissions.md) for authorization; without it, all clients have full access.", "feature/policy is not enforced"),
-		differs("Encryption attributes have no effect", "KmsMasterKeyId and SqsManagedSseEnabled are stored and returned, and the latter defaults to true as on AWS. Data is not encrypted at rest: use disk encryption.", "feature/encryption is echoed", "setting/SqsManagedSseEnabled"),
+		differs("Policies grant nothing", "Use [`acl_file`](../deploy/permissions.md). With access keys, `aws:SecureTransport` is enforced, and [any other Deny is refused](../build/sqs.md#queue-and-topic-policies).",
+			"feature/policy is not enforced without keys", "TestPolicyRequiresTLSForEveryAction", "TestStoredDenyClosesItsQueue"),
+		differs("Encryption attributes have no effect", "KmsMasterKeyId and SqsManagedSseEnabled are stored and returned, and the latter defaults to false. Encrypt the disk.", "feature/encryption is echoed", "setting/SqsManagedSseEnabled"),
 		differs("UNSIGNED-PAYLOAD is accepted over TLS", "TLS already protects the body from tampering. Without TLS, the body must be signed. Streaming signatures are always rejected.", "TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"),
 		differs("Session tokens are ignored", "The broker cannot verify session tokens, so it checks only the access key. Set `sqs.session_tokens: refuse` to reject requests that include one.", "TestSignatureSettings"),
 		differs("Signatures may use any region", "Clients are often configured with an arbitrary region. Set `sqs.signing_region` to require a specific one.", "TestSignatureSettings"),
@@ -77,14 +78,14 @@ func docDifferences() []docRow {
 		differs("Number attributes keep their zeros", "AWS documents that it trims leading and trailing zeros. LeaseMQ returns `000123.4500` as it was sent.", "transcript parameters"),
 		differs("Rates are not limited", "AWS limits FIFO queues to 300 calls per second per action. FifoThroughputLimit is stored and returned but has no effect.", "setting/FifoThroughputLimit"),
 		differs("Cross-site requests are rejected", "Browsers may call the broker only from the origins in `allowed_origins`, or with a presigned URL. Otherwise any web page could purge the queues of a broker without access keys.", "TestCrossSiteRequestsAreRejected"),
-		differs("Temporary failures return 503", "Low disk space, a full queue or a shutdown returns ServiceUnavailable with Retry-After, which SDKs retry. Consumers keep working where possible.", "error/disk full", "error/queue full", "error/node drains"),
+		differs("Temporary failures return 503", "Low disk space, a full queue or a shutdown returns ServiceUnavailable. `Retry-After` and `x-amz-retry-after` make SDKs wait before they retry. Consumers keep working where possible.", "error/disk full", "error/queue full", "error/node drains"),
 	}
 }
 
 const docTail = `
 ## Not supported
 
-- IAM, and enforcement of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
+- IAM, and full evaluation of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
 - Integrations with EventBridge, S3 notifications and Lambda's API. [SNS](../build/sns.md) and
   [triggers](../build/triggers.md) are supported.
 - Multiple accounts, or separate queues for each [region](../build/sqs.md#regions).

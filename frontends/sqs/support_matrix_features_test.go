@@ -57,11 +57,11 @@ func docAttributes() []docRow {
 		attrPublishTopic: "no",
 	}
 	ours := map[string]string{
-		attrPolicy: "stored and returned, **not enforced**", attrKMSKey: "stored and returned, **encrypts nothing**", attrKMSReuse: "stored and returned", attrManagedEncryption: "stored and returned, **encrypts nothing**",
+		attrPolicy: "stored and returned; [only `aws:SecureTransport` is evaluated](../build/sqs.md#queue-and-topic-policies)", attrKMSKey: "stored and returned, **encrypts nothing**", attrKMSReuse: "stored and returned", attrManagedEncryption: "false unless a client sets it; **encrypts nothing**",
 		attrMessages: "read only, exact", attrNotVisible: "read only, exact", attrDelayed: "read only, exact", attrThroughput: "stored and returned: rates are not limited",
 		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](../reference/configuration.md#forwarding-rules)",
 	}
-	more := map[string][]string{attrPolicy: {"feature/policy is not enforced", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
+	more := map[string][]string{attrPolicy: {"feature/policy is not enforced without keys", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
 	var rows []docRow
 	for _, name := range attributeList {
 		r := docRow{feature: name, aws: aws[name], ours: ours[name], tests: append([]string{"setting/" + name}, more[name]...)}
@@ -224,7 +224,7 @@ func docSignatures() []docRow {
 		{"session tokens", unknown, "ignored, or rejected with `sqs.session_tokens`", []string{"TestSignatureSettings"}},
 		{"region of the signature", "part of the credential scope", "any, or `sqs.signing_region`", []string{"TestSignatureSettings"}},
 		{"UNSIGNED-PAYLOAD", unknown, "only over TLS", []string{"TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"}},
-		{"access control with IAM policies or a queue's Policy attribute", "enforced", "**not enforced**: [`acl_file`](../deploy/permissions.md) controls access", []string{"feature/policy is not enforced"}},
+		{"access control with IAM policies or a queue's Policy attribute", "enforced", "no: [`acl_file`](../deploy/permissions.md) controls access", []string{"feature/policy is not enforced without keys"}},
 		{"cross-site browser requests", unknown, "allowed from [`allowed_origins`](../build/sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
 	}
 }

@@ -85,7 +85,7 @@ func docErrors() []docRow {
 		{old + "MessageNotInflight`", "400; sources disagree on when it is returned", "not returned in practice: a visibility change after the timeout succeeds", []string{"error/not in flight", "feature/change after expiry hides again"}},
 		row(old+"PurgeQueueInProgress`", "403", "error/second purge in 60 s"),
 		row("`RequestThrottled`", "403", "error/publish rate"),
-		row("`OverLimit`", "403", "error/too many in flight", "TestInFlightLimit", "limit/actions of a permission/8"),
+		row("`OverLimit`", "403, or 503 for a quota that frees up by itself", "TestTemporaryRefusalsAskForADelay", "error/too many in flight", "TestInFlightLimit", "limit/actions of a permission/8"),
 		row(old+"EmptyBatchRequest`", "400", "error/SendMessageBatch/empty", "error/DeleteMessageBatch/empty", "error/ChangeMessageVisibilityBatch/empty"),
 		row(old+"TooManyEntriesInBatchRequest`", "400", "error/SendMessageBatch/11 entries", "error/DeleteMessageBatch/11 entries", "error/ChangeMessageVisibilityBatch/11 entries"),
 		row(old+"BatchEntryIdsNotDistinct`", "400", "error/SendMessageBatch/equal ids", "error/DeleteMessageBatch/equal ids", "error/ChangeMessageVisibilityBatch/equal ids"),
@@ -116,7 +116,7 @@ func docOwnErrors() []docRow {
 		row("`RequestTimeout`", "408: header not received in 10 s, or body in 30 s", "error/http/body timeout", "error/http/header timeout"),
 		row("`RequestHeadersTooLarge`", "431: a header over 16 KiB", "error/http/long header"),
 		row("`MalformedHttpRequest`", "400", "error/http/garbage", "error/http/broken chunks"),
-		row("`ServiceUnavailable`", "503 with Retry-After if the disk or queue is full, or the node is shutting down or has stopped", "error/disk full", "error/queue full", "error/node drains", "error/node stopped"),
+		row("`ServiceUnavailable`", "503 if the disk or queue is full, or the node is shutting down or has stopped", "error/disk full", "error/queue full", "error/node drains", "error/node stopped"),
 		row("`InternalFailure`", "500: the cause is in the log", "error/unreadable data", "error/unknown error"),
 	}
 }

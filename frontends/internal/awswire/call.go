@@ -28,11 +28,16 @@ type Endpoint struct {
 	SNS           bool   // the SNS plugin is enabled
 	// SNSTraffic holds the SNS plugin's counters, to which the SQS frontend adds the failed SNS requests. It may be nil.
 	SNSTraffic *traffic.Counters
+	// EnforcesPolicies reports whether the [Restrictions] of queues and topics apply, which they do on a broker that has
+	// access keys and is not in development mode.
+	EnforcesPolicies func() bool
 }
 
 // SharedEndpoint returns the node's Endpoint.
 func SharedEndpoint(host plugins.Host) *Endpoint {
-	return plugins.Share(host, func() *Endpoint { return &Endpoint{Account: "000000000000"} })
+	return plugins.Share(host, func() *Endpoint {
+		return &Endpoint{Account: "000000000000", EnforcesPolicies: func() bool { return false }}
+	})
 }
 
 // Request is an authenticated SNS request. It travels as the fields of core.Client.Call, possibly to another shard.
@@ -42,13 +47,17 @@ type Request struct {
 	Trace                 []byte // the header X-Amzn-Trace-Id, if it is valid
 	Signed                bool   // the request has a signature, which has been verified if the broker has access keys
 	// Public means that the client is not authenticated, and may only fetch the certificate or follow a URL from a message.
-	Public bool
-	Region string // the valid region that the request names, or ""
+	Public   bool
+	Region   string // the valid region that the request names, or ""
+	Insecure bool   // aws:SecureTransport is false
 }
 
 // Fields returns r as the request of a call. New fields may only be appended, because shards can run different versions.
 func (r *Request) Fields() [][]byte {
-	return [][]byte{r.ID, r.Path, r.Query, r.Body, r.URLBase, r.Trace, flag(r.Signed), flag(r.Public), []byte(r.Region)}
+	return [][]byte{
+		r.ID, r.Path, r.Query, r.Body, r.URLBase, r.Trace, flag(r.Signed), flag(r.Public), []byte(r.Region),
+		flag(r.Insecure),
+	}
 }
 
 func flag(set bool) []byte {
@@ -63,10 +72,11 @@ func ParseRequest(f [][]byte) (Request, error) {
 	if len(f) < 8 {
 		return Request{}, core.ErrInvalidArgument
 	}
-	r := Request{f[0], f[1], f[2], f[3], f[4], f[5], len(f[6]) > 0, len(f[7]) > 0, ""}
+	r := Request{f[0], f[1], f[2], f[3], f[4], f[5], len(f[6]) > 0, len(f[7]) > 0, "", false}
 	if len(f) > 8 && ValidRegion(string(f[8])) {
 		r.Region = string(f[8])
 	}
+	r.Insecure = len(f) > 9 && len(f[9]) > 0
 	return r, nil
 }
 
