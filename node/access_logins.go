@@ -33,9 +33,7 @@ func (a *accessState) secure() {
 		return
 	}
 	a.node.admin.SetRoles(nil) // turns on authentication
-	for _, ln := range a.withoutLogins.Range {
-		ln.(*frontends.Listener).CloseConns()
-	}
+	a.closeWithoutLogins()
 }
 
 // requiresLogin reports whether the listeners that use the authenticators refuse anonymous clients.
@@ -49,20 +47,35 @@ func (a *accessState) checksAdminLogins() bool {
 // guardWithoutLogins returns ln unchanged, unless its frontend has no logins. Such a listener serves clients only until
 // the broker is secured, or with allow_anonymous.
 func (a *accessState) guardWithoutLogins(ln net.Listener, p *pluginhost.Plugin, l plugins.Listener) net.Listener {
-	if usesDefinitions(p, l) || l.OwnAuth || a.node.config.AllowsAnonymous(l.Name) {
+	if usesDefinitions(p, l) || l.OwnAuth {
 		return ln
 	}
 	tracked := frontends.NewListener(ln, frontends.Limits{}, a.node.log)
 	a.withoutLogins.Store(l.Name, tracked)
 	warnings := frontends.NewSampledLogger(l.Name, "connection refused", a.node.log)
 	return filteredListener{tracked, func(c net.Conn) bool {
-		secured := a.secured.Load()
-		if secured {
+		closed := a.closedWithoutLogins(l.Name)
+		if closed {
 			warnings.Warn(c.RemoteAddr(), "reason", "the broker requires a login, but plugin "+p.Name()+
 				" checks none; to admit anyone, set listeners."+l.Name+".allow_anonymous")
 		}
-		return !secured
+		return !closed
 	}}
+}
+
+// closedWithoutLogins reports whether a listener whose frontend has no logins must refuse its clients.
+func (a *accessState) closedWithoutLogins(listener string) bool {
+	allowed := a.node.config.AllowsAnonymous(listener) && !a.node.anonymousRevoked(listener)
+	return a.secured.Load() && !allowed
+}
+
+// closeWithoutLogins closes the connections of the listeners for which closedWithoutLogins is true.
+func (a *accessState) closeWithoutLogins() {
+	for name, ln := range a.withoutLogins.Range {
+		if a.closedWithoutLogins(name.(string)) {
+			ln.(*frontends.Listener).CloseConns()
+		}
+	}
 }
 
 const anonymousSessionsEffect = "clients that log in cannot resume the sessions and durable subscriptions that " +

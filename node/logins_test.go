@@ -245,6 +245,14 @@ func TestAdminTokensAndDevelopmentModeCloseNoOtherListener(t *testing.T) {
 	_ = dialWire(t, n.Addr("stomp")).exchange(anonymousSTOMP, "CONNECTED").Close()
 }
 
+func TestReloadClosesAListenerWithoutLogins(t *testing.T) {
+	n := runEveryListener(t, broker.Configure(withKeys))
+	connected := dialWire(t, n.Addr("echo_open")).exchange("hello", "hello")
+	reloadWith(t, n, "listeners", "{stomp_ws: {allow_anonymous: true}}")
+	connected.awaitClose()
+	dialWire(t, n.Addr("echo_open")).awaitClose()
+}
+
 func TestFirstAdministratorTakesNoUsersName(t *testing.T) {
 	n := run(t)
 	login := changeDefinitions(t, n, "users", `{"name":"broker-admin","password":"p"}`).AdminLogin

@@ -293,6 +293,7 @@ func (n *Node) accessChanged() {
 	}
 	n.updateDigests(settings)
 	n.conns.closeRevoked(nil)
+	n.access.closeWithoutLogins()
 	if n.files.certs != nil {
 		n.files.certs.closeRevoked() // n.conns lacks the admin API's connections, and those without a login
 	}
