@@ -292,7 +292,7 @@ func (c *testCluster) await(what string, is func(status.Cluster) bool) {
 	c.t.Helper()
 	var st status.Cluster
 	for range 600 {
-		_, body := get(c.t, "http://"+c.nodes[c.polled].Addr("admin")+"/api/v1/cluster")
+		_, body := callAdmin(c.t, c.nodes[c.polled], "GET", "/api/v1/cluster", "")
 		if err := json.Unmarshal([]byte(body), &st); err != nil {
 			c.t.Fatal(err)
 		}

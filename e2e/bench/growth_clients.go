@@ -20,6 +20,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/localtoken"
 )
 
 // The broker's default region and account.
@@ -68,9 +69,10 @@ func (b *limitedBroker) expectMessages(ctx context.Context, queue string, want i
 	return err
 }
 
-// fetch returns the body of a successful response.
+// fetch returns the body of a successful response. For the admin API, it logs in with the broker's local token.
 func fetch(request *http.Request) ([]byte, error) {
-	response, err := (&http.Client{Timeout: requestTimeout}).Do(request)
+	client := http.Client{Timeout: requestTimeout, Transport: &localtoken.Transport{Next: http.DefaultTransport}}
+	response, err := client.Do(request)
 	if err != nil {
 		return nil, err
 	}

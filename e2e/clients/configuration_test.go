@@ -50,5 +50,7 @@ queues: {orders: {visibility_timeout: %s, shards: all}}
 	}
 
 	write(fmt.Sprintf(declared, "10m") + "node: {expiry_grace: 3s}\n")
-	browse(c.Shards[0].Standby().Node, "--configuration")
+	standby := c.Shards[0].Standby().Node
+	harness.CLI(t, standby, "user", "set", "ann", "--role", "admin")
+	browse(standby, "--configuration")
 }

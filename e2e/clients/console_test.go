@@ -58,6 +58,13 @@ queues: { orders: {}, private: {} }
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--users")
 }
 
+func TestConsoleShowsTheAdminLoginOfTheFirstUser(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	browse(harness.StartNode(t, "--memory"), "--first-user")
+}
+
 func TestConsoleShowsPayloadsAndKeepsStill(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()

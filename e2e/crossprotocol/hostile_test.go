@@ -65,7 +65,7 @@ func TestSQSCannotForgeScopedDeduplicationIDs(t *testing.T) {
 func TestAnonymousClientIsNoBridgeIfAnyListenerAuthenticates(t *testing.T) {
 	for keys, want := range map[string]message.Trust{"[]": message.Trusted, "[{id: test, secret: secret}]": message.Untrusted} {
 		config := filepath.Join(t.TempDir(), "broker.yaml")
-		if err := os.WriteFile(config, []byte("sqs: {access_keys: "+keys+"}"), 0o600); err != nil {
+		if err := os.WriteFile(config, []byte("listeners: {mqtt: {allow_anonymous: true}}\nsqs: {access_keys: "+keys+"}"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		n := harness.StartNode(t, "--memory", "--config", config)

@@ -37,8 +37,10 @@ func TestAuditFileRecordsEachChangeOnce(t *testing.T) {
 	wantEntry("sqs,alice,queue.purge,a-q")
 	must(t, c.call("DeleteQueue", onQueue("a-q")))
 	wantEntry("sqs,alice,queue.delete,a-q")
+	f.admin("GET", "/api/v1/node")
+	wantEntry("admin,token:local,login,api")
 	f.admin("DELETE", "/api/v1/queues/b-q")
-	wantEntry("admin,,queue.delete,b-q")
+	wantEntry("admin,token:local,queue.delete,b-q")
 
 	must(t, os.Mkdir(file, 0o700))
 	must(t, c.create("a-new"))

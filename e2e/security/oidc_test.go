@@ -10,7 +10,8 @@ import (
 func TestSingleSignOnGivesAnonymousClientsNothing(t *testing.T) {
 	const console = "https://mq.example.org/console/"
 	f := sqsFixture(t)
-	// No roles are configured, and nothing listens on the provider's port.
+	f.passwords = nil
+	// No users or roles are configured, and nothing listens on the provider's port.
 	f.start("--admin-oidc-issuer", "http://127.0.0.1:1", "--admin-oidc-client-id", "mq", "--admin-oidc-redirect-urls", console,
 		"--admin-oidc-client-secret-file", f.write("oidc", secret))
 	redirect := func(to string) string { return fmt.Sprintf(`{"redirect_url":%q}`, to) }

@@ -198,7 +198,7 @@ func TestSNSNewSubscriberDoesNotRestartADeadLetterQueue(t *testing.T) {
 	f.awaitMetric(`broker_messages_discarded_total{reason="denied"} 1`)
 }
 
-func TestSNSEndpointOutlivesItsKey(t *testing.T) {
+func TestSNSEndpointOutlivesARotatedKey(t *testing.T) {
 	f := snsFixture(t, "127.0.0.1")
 	f.acl += "user hook\ntopic read sns/news\n"
 	f.start()
@@ -206,6 +206,7 @@ func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f.passwords["hook"] = password
 	e := harness.StartSNSEndpoint(t, nil)
 	e.Subscribe(t, f.sns("hook"), "news")
+	f.change("POST", "access-keys", `{"id":"hook-2","user":"hook"}`)
 	f.admin("DELETE", "/api/v1/access-keys/hook") // needs no confirmation
 	f.publishNews()
 	e.Next(t, "Notification")

@@ -165,7 +165,7 @@ func certificateNamesTheUser(t *testing.T, f *fixture) {
 	must(t, err)
 	f.wantError(c.consume("b-q"), f.denied)
 	f.wantAudit("denied", "alice", "resource=b-q")
-	f.wantError(f.as("alice").consume("a-q"), f.denied)
+	f.wantError(f.tryLogin("alice", password), f.badLogin) // the certificate logins have closed the plain listener
 	if f.logged("all clients are anonymous") > 0 {
 		t.Error("the broker warned that all clients are anonymous")
 	}

@@ -85,9 +85,8 @@ func traceFollowsOneQueue(t *testing.T, f *fixture) {
 }
 
 func connectionShowsTLSAndTraffic(t *testing.T, f *fixture) {
-	f.passwords = nil
 	config := f.startTLS("alice")
-	f.as("")
+	f.as("bob")
 	c, err := f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "", "")
 	must(t, err)
 	must(t, c.send("a-q"))

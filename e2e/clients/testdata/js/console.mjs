@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --payloads|--routing|--users|--new-shard|--lost-shard|--configuration|--flood|--long-names
+//        console.mjs CHROMIUM URL --payloads|--routing|--users|--first-user|--new-shard|--lost-shard|--configuration|--flood|--long-names
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -32,9 +32,10 @@ const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m
 // A queue's page refreshes itself periodically, which can happen between the queue's deletion and leaving the page.
 let deleted = false;
 const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queues/50%252F") && m.text().includes("404");
+const lockedByFirstUser = (m) => process.argv[4] === "--first-user" && m.text().includes("401");
 const refusedLogin = (m) => /\/mq\/api\/v1\/oidc$/.test(m.location().url) || /\/mq\/api\//.test(m.location().url) && m.text().includes("401");
 const outdatedForm = (m) => m.location().url.includes("worker?if_version=") && m.text().includes("409");
-page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !expected(m) && !outdatedForm(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
+page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !lockedByFirstUser(m) && !expected(m) && !outdatedForm(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
@@ -475,8 +476,25 @@ async function checkLostShard() {
   await accessible("the overview without a shard");
 }
 
+// checkFirstUser closes an open broker, and logs in with the password that the console shows beside its login page.
+async function checkFirstUser() {
+  await page.goto(`${url}/console/#/users`);
+  await button("Add a user").click();
+  await field("Name").fill("worker");
+  await button("Add user", page.getByRole("dialog")).click();
+  await button("Apply change").click();
+  await heading("Log in");
+  const shown = page.getByRole("status").locator("pre");
+  await shown.nth(1).waitFor();
+  await page.getByLabel("User name").fill("broker-admin");
+  await page.getByLabel("Password or token").fill((await shown.nth(1).innerText()).trim());
+  await button("Log in").click();
+  await page.getByRole("row", { name: "worker" }).waitFor();
+}
+
 // checkConfiguration changes a declared setting and reloads a standby; see configuration_test.go.
 async function checkConfiguration() {
+  assert.ok((await context.request.post(`${url}/api/v1/login`, { data: { user: "ann", password: "p" } })).ok());
   await page.goto(`${url}/console/#/queues/orders/settings`);
   const timeout = page.getByLabel("Visibility timeout");
   await page.locator(".field", { has: timeout }).getByText("Declared in the configuration file").waitFor();
@@ -1013,7 +1031,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--first-user": checkFirstUser, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;
