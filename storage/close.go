@@ -17,12 +17,13 @@ func (d *DB) Stalled() time.Duration {
 	return d.pipe.waiting()
 }
 
-// DiskStall returns the age of a WAL fsync that has not returned, or 0 if there is none.
+// DiskStall returns the age of the oldest WAL fsync or read of a table that has not returned, or 0 if there is none.
 func (d *DB) DiskStall() time.Duration {
+	stall := d.guard.reads.Oldest()
 	if began := d.guard.syncBegan.Load(); began != nil {
-		return time.Since(*began)
+		stall = max(stall, time.Since(*began))
 	}
-	return 0
+	return stall
 }
 
 // BeginShutdown signals that the process is about to exit. It may be called at any time.

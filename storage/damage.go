@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/inflight"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -156,18 +157,23 @@ func (g *guardFS) blockIfDetached() {
 // Open implements vfs.FS.
 func (g *guardFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	g.blockIfDetached()
+	defer g.reads.End(g.reads.Begin())
 	f, err := g.FS.Open(name, options...)
 	if err == nil && strings.HasSuffix(name, ".sst") {
-		f = tableFile{f}
+		f = tableFile{f, &g.reads}
 	}
 	return f, err
 }
 
 // tableFile wraps a table file so that Pebble treats a bad sector or a truncated file as damage. In both cases, ReadAt
 // returns pebble.ErrCorruption.
-type tableFile struct{ vfs.File }
+type tableFile struct {
+	vfs.File
+	reads *inflight.Set // for DB.DiskStall
+}
 
 func (f tableFile) ReadAt(b []byte, offset int64) (int, error) {
+	defer f.reads.End(f.reads.Begin())
 	n, err := f.File.ReadAt(b, offset)
 	if n < len(b) && isUnreadable(err) {
 		err = fmt.Errorf("%w: read at offset %d: %v", pebble.ErrCorruption, offset, err)

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/internal/dirlock"
+	"github.com/leasemq/broker/internal/inflight"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -52,6 +53,7 @@ type guardFS struct {
 	tracker   syncTracker
 	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
 	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
+	reads     inflight.Set
 	logSyncs  atomic.Uint64
 	waits     atomic.Uint64 // writes that ran out of space
 

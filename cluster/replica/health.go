@@ -264,8 +264,7 @@ func (r *Replica) lag(role peers.Role) (lag time.Duration, behind bool) {
 	return 0, false
 }
 
-// DiskStall returns the age of the oldest write, fsync or read of the log that has not returned, or 0. It also works on a
-// witness.
+// DiskStall returns the age of the oldest read, write or fsync that has not returned, or 0. It also works on a witness.
 func (r *Replica) DiskStall() time.Duration { return r.speed.diskStall() }
 
 // storeState returns this node's value of status.Node.Store.

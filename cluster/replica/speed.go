@@ -235,7 +235,7 @@ func (m *speedMonitor) delayed(name string) bool {
 	return measured && (l.trips.Impaired() || l.sample.Fsync > m.judge.Limit)
 }
 
-// diskStall returns the age of the oldest write, fsync or read of the log that has not returned.
+// diskStall returns the age of the oldest read, write or fsync that has not returned.
 func (m *speedMonitor) diskStall() time.Duration {
 	stall := max(m.disk.pending(), m.opts.Storage.DiskStall())
 	if replica := m.log.replica(); replica != nil {
