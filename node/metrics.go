@@ -48,7 +48,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		collectStore(ch, c.node.store.readMetrics(db))
 	}
 	stall := prometheus.NewDesc("broker_disk_stall_seconds",
-		"Age of the oldest write, fsync or read of the replication log that has not returned.", nil, nil)
+		"Age of the oldest read, write or fsync that has not returned.", nil, nil)
 	ch <- prometheus.MustNewConstMetric(stall, prometheus.GaugeValue, c.node.diskStall().Seconds())
 	if t := c.node.term.Load(); t != nil {
 		collectQuotas(ch, t.engine, &c.node.conns.quotas)
