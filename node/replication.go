@@ -224,10 +224,15 @@ func settingOf(kind definitions.Kind) string {
 
 // followers implements definitions.Cluster.Peers.
 func (n *Node) followers() (peers []definitions.Peer) {
-	for shard, reachable := range (shardAdmin{n}).Peers() {
+	shards := (shardAdmin{n}).Peers()
+	for shard, reachable := range shards {
 		peers = append(peers, definitions.Peer{Shard: shard, Alive: reachable})
 	}
 	for _, s := range n.replica.Shards() {
+		// A shard 0 that has lost its data uses no other shard, but those that gossip has found may be serving clients.
+		if shards == nil && s.Shard != core.HomeShard && s.Primary != "" {
+			peers = append(peers, definitions.Peer{Shard: s.Shard, Alive: true})
+		}
 		for _, other := range s.Nodes {
 			if other.Node != n.config.Node.Name {
 				peers = append(peers, definitions.Peer{Node: other.Node, Shard: s.Shard, Alive: other.Alive})

@@ -196,13 +196,13 @@ func changeDefinition[In any](cmd *cobra.Command, std streams, c *client,
 	}
 	printEscaped(std.err, "%s\n", summary)
 	warnPending(std, res.Outcome)
-	generated := cmp.Or(res.Password, res.Secret)
-	if generated == "" {
-		return nil
+	if generated := cmp.Or(res.Password, res.Secret); generated != "" {
+		fmt.Fprintln(std.err, "the generated credential is shown only once")
+		if _, err := fmt.Fprintln(std.out, generated); err != nil {
+			return err
+		}
 	}
-	fmt.Fprintln(std.err, "the generated credential is shown only once")
-	_, err := fmt.Fprintln(std.out, generated)
-	return err
+	return checkShardsReached(requestRevokes(op.ID, body), res.Outcome)
 }
 
 // warnPending prints the warnings about a change, the admin login that it has added, and where it is not in effect yet.

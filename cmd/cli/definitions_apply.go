@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -132,6 +133,9 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 	}
 	applied.Warnings = nil // they have been shown
 	warnPending(a.std, applied.Outcome)
+	if err := checkShardsReached(slices.ContainsFunc(applied.Changes, changeRevokes), applied.Outcome); err != nil {
+		return err
+	}
 	return a.conflictError(applied)
 }
 

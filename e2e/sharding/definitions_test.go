@@ -33,5 +33,6 @@ func TestDefinitionCommandsCoverAllShards(t *testing.T) {
 	}
 	c.Shards[1].Kill()
 	want(home, "user disable lamp", "not yet in effect on shard 1")
+	want(home, "user disable lamp", "shard 1 may still grant the previous access")
 	want(home, "policy set small --match jobs --max-messages 1", "cannot be counted now; pass --yes")
 }
