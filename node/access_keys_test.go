@@ -113,3 +113,21 @@ func TestAUserExistsWhileItHasAKeyEvenAnUnreadableOne(t *testing.T) {
 	callWithKey(t, n, 200, "sender", publishEvent)
 	wantDepths(t, n, "billing=1")
 }
+
+func TestSubscriptionsStopWithTheLastKeyOfTheirUser(t *testing.T) {
+	for name, revoke := range map[string]definitions.Op{"removed": removeKeyOp("k1"), "moved": userKeyOp("k1", "bob")} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			n := run(t, broker.Data(dir))
+			applyOps(t, n, userKeyOp("k1", "ann"), userKeyOp("sender", ""))
+			subscribeWithKey(t, n, "k1")
+			callWithKey(t, n, 200, "sender", publishEvent)
+			applyOps(t, n, revoke)
+			callWithKey(t, n, 200, "sender", publishEvent)
+			noError(t, n.Close())
+			n = run(t, broker.Data(dir))
+			callWithKey(t, n, 200, "sender", publishEvent)
+			wantDepths(t, n, "billing=1")
+		})
+	}
+}

@@ -19,7 +19,7 @@ func (a *accessState) checks() *adminapi.Checks {
 		AccessKeys:     a.enforces(definitions.KindAccessKey) || a.secured.Load(),
 		ACL:            a.enforces(definitions.KindPermission),
 		AdminLogins:    a.checksAdminLogins(),
-		AllowAnonymous: anonymousListeners(n.config),
+		AllowAnonymous: n.openListeners(),
 	}
 }
 
@@ -36,7 +36,7 @@ func (a *accessState) anonymousClients() string {
 		return "while logins are off, clients without an access key or a certificate"
 	case a.servesSQS() && !a.enforces(definitions.KindAccessKey) && !a.secured.Load():
 		return "while access keys are off, SQS and SNS clients"
-	case len(anonymousListeners(a.node.config)) > 0:
+	case len(a.node.openListeners()) > 0:
 		return "with allow_anonymous, clients without credentials"
 	}
 	return ""

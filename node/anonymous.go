@@ -34,6 +34,11 @@ func (n *Node) anonymousRevoked(listener string) bool {
 	return slices.Contains(*n.reloads.revoked.Load(), listener)
 }
 
+// openListeners returns the sorted names of the listeners whose allow_anonymous is in effect.
+func (n *Node) openListeners() []string {
+	return slices.DeleteFunc(anonymousListeners(n.config), n.anonymousRevoked)
+}
+
 // mergeReloaded is like reloadState.merge, but counts the closing of listeners as a change that needs no restart.
 func (n *Node) mergeReloaded(
 	next configs.Config, failed map[string]bool,

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
@@ -151,6 +152,9 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) error 
 	// A concurrent ACL reload reauthorizes clients only if n.term is set. In case one ran just before the line above,
 	// reauthorize them now.
 	t.engine.Reauthorize()
+	if n.access.enforces(definitions.KindAccessKey) {
+		t.engine.MarkListed(func(user string) bool { return n.access.keys.count(user) > 0 })
+	}
 	n.admin.SetEngine(t.engine)
 	return nil
 }

@@ -418,6 +418,9 @@ func (s *site) subscribe(caller, user, topic, queue string) {
 // setAttribute changes the subscription of a topic.
 func (s *site) setAttribute(caller, topic, name, value string) {
 	s.t.Helper()
+	if topic == "removed-hook" && s.stopped != nil {
+		return // the webhook was deleted with its user
+	}
 	must(s.t, errorOf(s.sns(caller).Call("SetSubscriptionAttributes",
 		"SubscriptionArn", s.subscriptions[topic], "AttributeName", name, "AttributeValue", value)))
 }

@@ -57,9 +57,9 @@ var DeleteUser = Operation[None, Applied]{
 	Method: "DELETE", Path: "/api/v1/users/{name}",
 	Role: RoleAdmin, Action: "user.delete",
 	ID: "deleteUser", Tag: "definitions",
-	Summary: "Remove a user's password, role and access keys",
-	Description: "Permissions and quotas remain, because other credentials can have the same name. " +
-		"The name is also disabled if the user's subscriptions or rules might otherwise keep working.",
+	Summary: "Remove a user's password, access keys, role, permissions and webhooks",
+	Description: "Deny rules, quotas and queued messages remain, because other credentials can have the same name. " +
+		"The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working.",
 	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
@@ -375,6 +375,8 @@ type AccessKey struct {
 	User     string  `json:"user"`
 	Disabled bool    `json:"disabled"` // the user is disabled
 	Source   *Source `json:"source,omitzero"`
+	// The key does not work, because the broker cannot decrypt its secret.
+	Unreadable bool `json:"unreadable,omitzero"`
 }
 
 // AccessKeyList is a page of access keys.
