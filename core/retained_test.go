@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -43,8 +44,8 @@ func TestRetainedPublishMarksItsMessage(t *testing.T) {
 		"MQTT":       {attributes: property("mqtt.retain", "true"), marked: true},
 		"STOMP true": {attributes: property("retain", "true"), marked: true},
 		"STOMP set":  {attributes: property("retain", "set"), marked: true, added: 1},
-		"most":       {attributes: slices.Repeat(property("a", "b"), core.MaxAttributes)},
-		"largest":    {attributes: property("a", strings.Repeat("b", core.MaxAttributeBytes-1))},
+		"most":       {attributes: slices.Repeat(property("a", "b"), core.MaxAttributes-1), marked: true, added: 1},
+		"largest":    {attributes: property("a", strings.Repeat("b", core.MaxAttributeBytes-16)), marked: true, added: 1},
 	} {
 		withService(t, func(n *serviceNode) {
 			ctx := n.t.Context()
@@ -64,6 +65,16 @@ func TestRetainedPublishMarksItsMessage(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRetainedPublishWithoutRoomForTheMarkIsRefused(t *testing.T) {
+	withService(t, func(n *serviceNode) {
+		m := core.Message{Body: []byte("m"), Attributes: slices.Repeat([]core.Attribute{{Name: "a"}}, core.MaxAttributes)}
+		p := core.TopicPublish{Topic: "a", Messages: []core.Message{m}, Retain: true}
+		if _, err := n.client.PublishTopic(n.t.Context(), p, nil); !errors.Is(err, core.ErrTooLarge) {
+			t.Errorf("got %v, want ErrTooLarge", err)
+		}
+	})
 }
 
 // Listing all retained messages page by page must read each message only once. RetainedAfter has to jump to the

@@ -3,20 +3,19 @@ package core
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/retained"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
 )
 
-// spareAttributes is the room that markRetained leaves for the attributes that the scheduler and bridges add.
-const spareAttributes = 4
-
 // markRetained makes Stored.Retain true for the copies of m, so that bridges and subscribers can tell that it was retained.
-// A message that is close to the attribute limits stays unmarked, because the mark could get it refused later.
-func markRetained(m *Message) {
+// It fails if the attributes leave no room for the mark.
+func markRetained(m *Message) error {
 	marked := false
 	for _, a := range m.Attributes {
 		isMark := a.Name == message.PropertyRetain || a.Name == "retain"
@@ -25,13 +24,14 @@ func markRetained(m *Message) {
 		}
 	}
 	if marked {
-		return
+		return nil
 	}
 	mark := Attribute{Kind: AttributeProperty, Name: message.PropertyRetain, Value: []byte("true")}
-	size := m.CountedBytes() - len(m.Body) + len(mark.Name) + len(mark.Value)
-	if len(m.Attributes) < MaxAttributes-spareAttributes && size <= MaxAttributeBytes-message.MaxPathBytes {
-		m.Attributes = append(slices.Clip(m.Attributes), mark)
+	m.Attributes = append(slices.Clip(m.Attributes), mark)
+	if err := checkMessage(m, &settings.QueueConfig{}); err != nil {
+		return fmt.Errorf("%w, including one that marks a retained message", err)
 	}
+	return nil
 }
 
 // retainsNow reports whether the publish sets the topic's retained message immediately. A delayed message is retained
