@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/core/quota"
 )
@@ -15,9 +16,10 @@ import (
 // Together they have one share of the Space, because a thousand shares would leave nothing. Once that share is used,
 // only the largest backlogs are refused more messages, so that an abandoned subscription does not stop the others.
 type Subscriptions struct {
-	Space Space
-	// SharedBodies returns the size of all shared bodies in the store.
-	SharedBodies func() int64
+	Space Space // set by Init
+
+	sharedBodies func() int64
+	count        atomic.Int64 // len(byName)
 
 	mu     sync.Mutex
 	byName map[string]Subscription // only those that are not empty
@@ -36,6 +38,21 @@ type Subscription struct {
 	Charged int64
 }
 
+// unpackedBytes is how much of each backlog is assumed not to compress. The store compresses the equal copies in many
+// short backlogs together, but they regain their size when compactions merge each backlog into blocks of its own.
+const unpackedBytes = 256 << 10
+
+// Init sets the functions that measure the store (see Space.Measure) and the size of all shared bodies in it.
+func (s *Subscriptions) Init(measure func() (used, free int64), sharedBodies func() int64) {
+	s.sharedBodies = sharedBodies
+	s.Space.Measure = func() (int64, int64) {
+		used, free := measure()
+		unpacked := min(s.usage.Total.Load()-s.usage.Shared.Load(), s.count.Load()*unpackedBytes)
+		growth := max(unpacked-used, 0)
+		return used + growth, max(free-growth, 0)
+	}
+}
+
 // Set records the current backlog of a subscription.
 func (s *Subscriptions) Set(b Subscription) {
 	s.mu.Lock()
@@ -43,14 +60,15 @@ func (s *Subscriptions) Set(b Subscription) {
 	old := s.byName[b.Name]
 	s.usage.Total.Add(b.Bytes - old.Bytes)
 	s.usage.Shared.Add(b.Shared - old.Shared)
-	if b.Bytes == 0 {
-		delete(s.byName, b.Name)
-		return
-	}
 	if s.byName == nil {
 		s.byName = make(map[string]Subscription)
 	}
-	s.byName[b.Name] = b
+	if b.Bytes == 0 {
+		delete(s.byName, b.Name)
+	} else {
+		s.byName[b.Name] = b
+	}
+	s.count.Store(int64(len(s.byName)))
 }
 
 // Check returns an error that wraps quota.ErrQuota if the named subscription has no space for size more bytes.
@@ -61,7 +79,7 @@ func (s *Subscriptions) Check(name string, size int64, online bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	own := s.byName[name].Bytes
-	held := s.usage.Bytes(s.SharedBodies())
+	held := s.usage.Bytes(s.sharedBodies())
 	charged := held
 	if online {
 		charged /= 2 // a subscriber that is working off a backlog must outlast the offline ones
@@ -118,10 +136,10 @@ func (s *Subscriptions) List() []Subscription {
 
 func (s *Subscriptions) listLocked() []Subscription {
 	all := make([]Subscription, 0, len(s.byName))
-	bodies := s.SharedBodies()
+	bodies := s.sharedBodies()
 	for _, b := range s.byName {
 		all = append(all, b)
-		bodies = max(bodies, b.Shared) // after a restart, SharedBodies is only an estimate
+		bodies = max(bodies, b.Shared) // after a restart, sharedBodies is only an estimate
 	}
 	fraction := min(float64(bodies)/float64(max(s.usage.Shared.Load(), 1)), 1)
 	for i := range all {

@@ -133,3 +133,37 @@ func testAbandoned(t *testing.T, args []string, queue string, abandon func(*test
 	}
 	return n
 }
+
+// The sessions get their copies through broadcasts. They store small bodies once each, and share the large ones.
+func TestAbandonedFleetStopsOnlyItsTopic(t *testing.T) {
+	tier.Integration(t)
+	for _, size := range []int{400, 1 << 20} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			args := []string{"--data", t.TempDir(), "--set", "storage.max_size=32MiB"}
+			n := harness.StartNode(t, args...)
+			for i := range 1100 {
+				abandonSession(t, n, fmt.Sprint("device", i), "fleet")
+			}
+			abandonSession(t, n, "sleeper", "other")
+			random := harness.NewRand(t)
+			for range 2 {
+				publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+				sent := 0
+				for publisher.Publish(harness.Publication{Topic: "fleet", Body: harness.RandomText(random, size)}) == nil {
+					sent++
+				}
+				t.Logf("%d messages were accepted", sent)
+				for range 10 {
+					if err := publisher.Publish(harness.Publication{Topic: "other", Body: "on"}); err != nil {
+						t.Fatalf("publish to another topic: %v\n%s", err, n.Log)
+					}
+				}
+				if status := harness.CLI(t, n, "status"); !strings.Contains(status, "broker queue rm mqtt/device") {
+					t.Errorf("broker status names no session:\n%s", status)
+				}
+				n.Stop()
+				n = harness.StartNode(t, args...)
+			}
+		})
+	}
+}
