@@ -214,6 +214,9 @@ func (q *model) obstacle(c *consumer, m *stored, at moment) string {
 		if earlier.changedAt.Equal(at.Time) && (earlier.holder == c || earlier.gone()) {
 			blocks = at.certain // it may be part of the same batch, or its deletion may not be durable yet
 		}
+		if earlier.holder == c && !q.protocol.polls {
+			blocks = at.certain // a subscriber may get more of a group that it holds
+		}
 		if q.has(fifo) && earlier.group == m.group && blocks {
 			return earlier.id + " blocks its FIFO group"
 		}
@@ -315,6 +318,20 @@ func (q *model) settle(m *stored, ack bool) {
 	case q.protocol.backsOff && m.failed > 3 && !q.keepsPlace(c, m):
 		m.delayed, m.due = true, time.Now().Add(time.Second<<(m.failed-4))
 	}
+}
+
+// returnLater releases and returns the messages that a subscriber loses when it returns m, which precedes them in a FIFO group.
+func (q *model) returnLater(c *consumer, m *stored) (later []*stored) {
+	if !q.has(fifo) || q.protocol.polls || m.gone() {
+		return nil
+	}
+	for _, held := range slices.Clone(c.held) {
+		if held.group == m.group && held.seq > m.seq {
+			q.release(held)
+			later = append(later, held)
+		}
+	}
+	return later
 }
 
 // release takes m from its consumer.

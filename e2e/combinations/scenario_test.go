@@ -288,6 +288,9 @@ func (s *scenario) work(seconds, n int) {
 		for _, c := range s.sessions {
 			var accepted []*stored
 			for _, m := range slices.Clone(c.held[:min(n, len(c.held))]) {
+				if m.holder != c.consumer {
+					continue // it has returned with an earlier message of its FIFO group
+				}
 				if m.failed < m.failures {
 					s.settle(c, false, m)
 					continue
@@ -300,6 +303,7 @@ func (s *scenario) work(seconds, n int) {
 			if s.transacted() && len(accepted) > 0 && s.rollBack(c, accepted[0]) {
 				accepted = accepted[1:]
 			}
+			accepted = slices.DeleteFunc(accepted, func(m *stored) bool { return m.holder != c.consumer })
 			if s.transacted() && len(accepted) > 0 {
 				s.settle(c, true, accepted...)
 			}
@@ -331,8 +335,21 @@ func (s *scenario) settle(c *session, ack bool, batch ...*stored) {
 		for _, m := range batch {
 			s.model.settle(m, ack)
 		}
-		return apply()
+		if err := apply(); err != nil {
+			return err
+		}
+		return s.acknowledgeReturned(c, batch[0])
 	})
+}
+
+// acknowledgeReturned acknowledges the messages that have returned to the queue with m. That must only make room for others.
+func (s *scenario) acknowledgeReturned(c *session, m *stored) error {
+	for _, later := range s.model.returnLater(c.consumer, m) {
+		if err := c.deliveries[later.id].settle(true); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func describe(c *session, ack bool, batch []*stored) string {
@@ -368,7 +385,10 @@ func (s *scenario) rollBack(c *session, m *stored) (requeued bool) {
 		if requeued {
 			s.model.release(m)
 		}
-		return c.client.(transactor).end(false)
+		if err := c.client.(transactor).end(false); err != nil || !requeued {
+			return err
+		}
+		return s.acknowledgeReturned(c, m)
 	})
 	return requeued
 }

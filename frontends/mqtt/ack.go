@@ -110,7 +110,9 @@ func (c *conn) settleLater(d inFlight, reason byte) {
 	if len(s.acked) == 0 {
 		c.unsettled = append(c.unsettled, s)
 	}
-	if s.acked = append(s.acked, settlement); len(s.acked) >= maxAckBatch {
+	s.acked = append(s.acked, settlement)
+	// A rejection must return the rest of a FIFO group before a later acknowledgement can delete it.
+	if len(s.acked) >= maxAckBatch || settlement.Action == core.SettleReject {
 		c.flushAcks()
 	}
 }
