@@ -122,6 +122,35 @@ func TestBatchFromOneFIFOGroupDoesNotStall(t *testing.T) {
 	}
 }
 
+func TestSelectorTakesABatchOfRequeuedMessages(t *testing.T) {
+	g := newGroupFixture(t, nil, "ack", "client", "selector", "missing IS NULL")
+	bodies := []string{"A", "B", "C"}
+	g.publish(bodies...)
+	for range 2 {
+		var last frontendtest.Message
+		for _, body := range bodies {
+			last = g.expect(body)
+		}
+		g.must(frame.Nack, "id", last.Token)
+	}
+}
+
+func TestHeldFIFOGroupStopsAtAMessageThatTheSelectorRefuses(t *testing.T) {
+	g := newGroupFixture(t, nil, "ack", "client", "selector", "color IS NULL")
+	g.publish("A")
+	g.expect("A")
+	g.must(frame.Send, "destination", "/queue/q.fifo", "JMSXGroupID", "g", "color", "red")
+	g.publish("C")
+	other := core.Message{Body: []byte("other"), Group: "h", DedupID: "other"}
+	if _, err := g.client.Publish(t.Context(), "q.fifo", []core.Message{other}, nil); err != nil {
+		t.Fatal(err)
+	}
+	g.expect("other")
+	if st, err := g.client.Stats(t.Context(), "q.fifo"); err != nil || st.InFlight != 2 {
+		t.Fatalf("%d messages are in flight (%v), want 2", st.InFlight, err)
+	}
+}
+
 func TestHeldFIFOGroupGoesToNoOtherConsumer(t *testing.T) {
 	g := newGroupFixture(t, nil, "ack", "client")
 	g.publish("A")

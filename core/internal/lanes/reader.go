@@ -75,28 +75,18 @@ func (dp *Dispatcher) NextHeld(s *Search, r *GroupReader) (Candidate, FindResult
 			continue
 		}
 		c, f := ls.NextInLane(l)
-		switch {
-		case f == NeedPage:
-			return c, f
-		case f == FoundNone, ls.delayed(l, &c, s.Now):
-			delete(r.unread, l) // wakeReader adds it again
-		case dp.selects(s, &c):
+		if f == FoundOne && ls.delayed(l, &c, s.Now) {
+			f = FoundNone
+		}
+		if f == FoundOne && s.cursor != nil {
+			c, f = dp.Selectors.testHead(s.cursor.laneOf(l), c, s.Now)
+		}
+		if f != FoundNone {
 			return c, f
 		}
+		delete(r.unread, l) // wakeReader adds it again
 	}
 	return Candidate{}, FoundNone
-}
-
-// selects reports whether c is known to match the search's selector, if that has one.
-func (dp *Dispatcher) selects(s *Search, c *Candidate) bool {
-	if s.cursor == nil {
-		return true
-	}
-	if c.Index >= 0 {
-		return false
-	}
-	matches, known := dp.Selectors.tryMatchRecord(s.cursor, c.Entry.Record)
-	return matches && known
 }
 
 // HeldAfter returns the messages of a reader's group that are in flight and follow message s, oldest first.

@@ -130,6 +130,12 @@ func (ss *selectorSet) groupHead(cl *cursorLane, now int64) (Candidate, FindResu
 	case f == FoundNone, ss.lanes.blocked(cl.Lane, &c, now):
 		return c, FoundNone
 	}
+	return ss.testHead(cl, c, now)
+}
+
+// testHead returns FoundOne if c, the next message of a FIFO group, matches the cursor's selector. It returns NeedPage if
+// the message must be tested without the queue lock.
+func (ss *selectorSet) testHead(cl *cursorLane, c Candidate, now int64) (Candidate, FindResult) {
 	c.cl = cl
 	if cl.headSeq != ss.lanes.Leases.seqOf(&c) {
 		if c.Index >= 0 {
