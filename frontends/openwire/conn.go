@@ -60,6 +60,7 @@ type conn struct {
 	producers  map[localID]struct{} // only those that expect a ProducerAck
 	txs        map[int64]*transaction
 	usesXA     bool // the client has begun an XA transaction since its login
+	getsSingly bool // a consumer has started with one message of a FIFO group at a time
 	replay     replayDetector
 	lastTarget cachedTarget
 	reserve    func(int) error // the method value c.reserveMemory, created once

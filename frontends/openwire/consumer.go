@@ -169,6 +169,7 @@ func (k *consumer) chooseGroupDeliveryLocked(prefetch int) {
 	case cfg == nil || !k.leased:
 	case cfg.Retries() && k.isDefaultPrefetch(prefetch) && !k.optimizedAcks:
 		k.source.TrySinglyLocked()
+		k.conn.getsSingly = true
 	default:
 		k.source.DeliverGroupsLocked(core.GroupsPrefetched)
 	}

@@ -71,3 +71,14 @@ func TestPoisonReturnsThePrefetchedRestOfAGroup(t *testing.T) {
 	next.consume(fifoQueue, 10)
 	next.expect("A", "B", "C")
 }
+
+func TestOpenTransactionGetsMoreOfItsGroupWithinASecond(t *testing.T) {
+	c := start(t, retryEverything).connect()
+	c.sendGroup("A", "B")
+	c.consume(fifoQueue, 1000)
+	c.expect("A")
+	c.do(c.tx(1, wire.TxBegin))
+	if d, err := c.Receive(time.Second); d == nil {
+		t.Fatalf("the second message of the batch did not arrive: %v", err)
+	}
+}

@@ -3,10 +3,12 @@ package openwire
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // transaction buffers a transaction's operations until its commit. Only the reader uses a local transaction. For XA,
@@ -16,7 +18,13 @@ type transaction struct {
 	sent map[messageKey]struct{} // IDs of the sends; used only for a failover client, which can send a message twice
 	// consumers lists the consumers that have deliveries acknowledged in this transaction; see delivery.tx.
 	consumers []*consumer
+	// batchTimer calls conn.prefetchGroups after batchDelay. It may be nil.
+	batchTimer *push.Timer
 }
+
+// batchDelay is how long a transaction stays open before its client is assumed to be collecting a batch. It is below the
+// usual timeouts of receive, after which such a client would commit each message of a FIFO group separately.
+const batchDelay = 400 * time.Millisecond
 
 // addConsumer adds k to t.consumers. The transaction pays for k, because it keeps k in memory even if k is closed.
 func (t *transaction) addConsumer(k *consumer) {
@@ -95,8 +103,24 @@ func (c *conn) begin(id int64) error {
 	if c.txs == nil {
 		c.txs = make(map[int64]*transaction)
 	}
-	c.txs[id] = &transaction{Tx: tx}
+	t := &transaction{Tx: tx}
+	if c.getsSingly {
+		t.batchTimer = push.AfterFunc(batchDelay, c.prefetchGroups)
+	}
+	c.txs[id] = t
 	return nil
+}
+
+// prefetchGroups gives each consumer the rest of the FIFO groups that it holds. A transaction does not name its consumers
+// until the commit.
+func (c *conn) prefetchGroups() {
+	c.Lock()
+	defer c.Unlock()
+	for _, k := range c.consumers {
+		if len(k.unacked.all) > 0 {
+			k.source.WantsMoreLocked()
+		}
+	}
 }
 
 func (c *conn) findTx(id wire.TransactionID) (*transaction, error) {
@@ -162,6 +186,7 @@ func (c *conn) endTx(id int64, committed bool) {
 // end frees the transaction. After a rollback, its deliveries stay leased, because the client redelivers them itself.
 // Only the deliveries of a closed consumer are requeued.
 func (t *transaction) end(committed bool) {
+	t.batchTimer.Stop()
 	t.End()
 	for _, k := range t.consumers {
 		k.conn.Lock()
