@@ -128,7 +128,9 @@ type load struct{ count, bytes int }
 
 var (
 	lightLoad = load{40, 1000}
-	// heavyLoad exceeds what a destination in memory holds.
+	// overflowingLoad exceeds what a destination in memory holds, even while its receiver takes messages.
+	overflowingLoad = load{96, 2_000_000}
+	// heavyLoad has the largest messages that every stored destination accepts.
 	heavyLoad = load{96, 1_000_000}
 	// hugeLoad exceeds 1 GiB.
 	hugeLoad = load{72, 15 << 20}
@@ -142,7 +144,7 @@ func TestConfirmedMessagesArrive(t *testing.T) {
 	storedLoad := tier.Size(t, lightLoad, heavyLoad)
 	for _, r := range rows() {
 		if r.inMemory() {
-			t.Run(r.name+"/slow", func(t *testing.T) { r.run(t, heavyLoad, slow) })
+			t.Run(r.name+"/slow", func(t *testing.T) { r.run(t, overflowingLoad, slow) })
 			continue
 		}
 		t.Run(r.name+"/slow", func(t *testing.T) { r.run(t, lightLoad, slow) })
@@ -167,11 +169,17 @@ const (
 	slow        // takes one message for every slowFactor that are sent
 )
 
-const slowFactor = 8
+const (
+	slowFactor  = 8
+	maxSNSBytes = 256 << 10
+)
 
 func (r row) inMemory() bool { return r.kind == subscription || r.kind == temporary }
 
 func (r row) run(t *testing.T, l load, p pace) {
+	if strings.HasPrefix(r.name, "SNS") {
+		l.bytes = min(l.bytes, maxSNSBytes)
+	}
 	route := r.open(t)
 	got := &arrivals{t: t, load: l, from: route.attach(), ordered: r.kind != unordered}
 	if p == absent {
