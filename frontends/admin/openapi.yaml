@@ -130,6 +130,9 @@ components:
           type: string
         source:
           $ref: "#/components/schemas/Source"
+        unreadable:
+          description: The key does not work, because the broker cannot decrypt its secret.
+          type: boolean
         user:
           type: string
       required:
@@ -193,9 +196,22 @@ components:
       required:
       - shard
       type: object
+    AdminLogin:
+      description: The name and password of a user with the admin role.
+      properties:
+        password:
+          type: string
+        user:
+          type: string
+      required:
+      - user
+      - password
+      type: object
     Applied:
       description: The result of a change of definitions.
       properties:
+        admin_login:
+          $ref: "#/components/schemas/AdminLogin"
         discards:
           $ref: "#/components/schemas/DiscardEstimate"
         effects:
@@ -270,6 +286,8 @@ components:
     ApplyResult:
       description: The result of applying files.
       properties:
+        admin_login:
+          $ref: "#/components/schemas/AdminLogin"
         changes:
           items:
             type: string
@@ -1581,6 +1599,8 @@ components:
     Imported:
       description: The result of an import.
       properties:
+        admin_login:
+          $ref: "#/components/schemas/AdminLogin"
         changes:
           items:
             type: string
@@ -1967,7 +1987,7 @@ components:
           description: Whether the node is the primary on a shared data directory.
           type: boolean
         users:
-          description: Whether an authentication plugin is configured.
+          description: Whether clients must log in.
           type: boolean
         version:
           type: string
@@ -2143,6 +2163,11 @@ components:
           type: integer
         stopped:
           description: Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of others.
+          items:
+            type: string
+          type: array
+        unattributed:
+          description: Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and the ACL no longer allows that.
           items:
             type: string
           type: array
@@ -2545,7 +2570,7 @@ components:
       description: Queue settings. Those without a value are omitted.
       properties:
         content_dedup:
-          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."
+          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false). If this is not set, a queue that was created on first use treats such messages as unique, and other queues refuse them."
           type: boolean
         copy_to:
           description: Up to 16 queues that receive a copy of each message sent to this queue.
@@ -2617,7 +2642,7 @@ components:
           example: 1MiB
           type: string
         overflow:
-          description: Policy when max_messages or max_size is reached (default reject). The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other subscription. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
           enum:
           - reject
           - drop-oldest
@@ -2658,7 +2683,7 @@ components:
               type: number
           type: object
         retention:
-          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue. Must be at least 1ms, or unlimited.
+          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue and sqs.validation is not elasticmq. Must be at least 1ms, or unlimited.
           example: 10s
           type: string
         retention_from:
@@ -2698,7 +2723,7 @@ components:
       nullable: true
       properties:
         content_dedup:
-          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."
+          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false). If this is not set, a queue that was created on first use treats such messages as unique, and other queues refuse them."
           nullable: true
           type: boolean
         copy_to:
@@ -2797,7 +2822,7 @@ components:
             minimum: 0
             type: integer
         overflow:
-          description: Policy when max_messages or max_size is reached (default reject). The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other subscription. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
           enum:
           - reject
           - drop-oldest
@@ -2850,7 +2875,7 @@ components:
               type: number
           type: object
         retention:
-          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue. Must be at least 1ms, or unlimited.
+          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue and sqs.validation is not elasticmq. Must be at least 1ms, or unlimited.
           example: 10s
           nullable: true
           type: string
@@ -3322,7 +3347,7 @@ components:
       description: The outcome of processing one message.
       properties:
         action:
-          description: The action delete removes the message, extend hides it for the delay, release makes it ready after the delay, and reject applies the redelivery policy. The action dead_letter moves the message to the dead-letter queue, or deletes the message if no such queue is configured.
+          description: The action delete removes the message, extend hides it for the delay, release makes it ready after the delay, and reject applies the redelivery policy. The action dead_letter moves the message to the dead-letter queue, or to ActiveMQ.DLQ if no such queue is configured.
           enum:
           - delete
           - extend
@@ -7896,7 +7921,7 @@ paths:
       x-required-role: admin
   /api/v1/users/{name}:
     delete:
-      description: Permissions and quotas remain, because other credentials can have the same name. The name is also disabled if the user's subscriptions or rules might otherwise keep working. Requires the admin role.
+      description: Deny rules, quotas and queued messages remain, because other credentials can have the same name. The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working. Requires the admin role.
       operationId: deleteUser
       parameters:
       - description: Only validate the change and report its discards and effects.
@@ -7932,7 +7957,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Remove a user's password, role and access keys
+      summary: Remove a user's password, access keys, role, permissions and webhooks
       tags:
       - definitions
       x-required-role: admin
