@@ -60,7 +60,7 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 		defer charged.close()
 		callerOf(r).memory = charged
 		if err := charged.reserve(r, maxBody); err != nil {
-			s.respond(w, r, 0, nil, err)
+			s.refuseBody(w, r, err)
 			return
 		}
 		var body []byte
@@ -68,10 +68,10 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			release, err := s.reserveBody(r)
 			if err == nil {
 				defer release()
-				body, err = readBody(r, maxBody)
+				body, err = charged.readBody(r, maxBody)
 			}
 			if err != nil {
-				s.respond(w, r, 0, nil, err)
+				s.refuseBody(w, r, err)
 				return
 			}
 		} else if err := checkNoBody(r); err != nil {
@@ -216,8 +216,7 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 
 // decode unmarshals b into v. Fields that are absent from b keep their values.
 func decode(b []byte, v any) error {
-	rejectNull := json.WithUnmarshalers(json.UnmarshalFromFunc(rejectNullMessage))
-	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), rejectNull); err != nil {
+	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(requestChecks)); err != nil {
 		return badJSON(err)
 	}
 	return nil

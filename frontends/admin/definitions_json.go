@@ -15,6 +15,9 @@ import (
 	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
+// maxListedPolicies bounds the time to compile a list, which is quadratic. Files and the API can each have 1,000 policies.
+const maxListedPolicies = 2000
+
 // unmarshalDefinitions rejects unknown fields, also in queue settings.
 func unmarshalDefinitions(b []byte, v any) error {
 	parseSettings := json.UnmarshalFunc(func(b []byte, s *adminapi.Settings) (err error) {
@@ -24,7 +27,9 @@ func unmarshalDefinitions(b []byte, v any) error {
 		}
 		return err
 	})
-	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(parseSettings))
+	limitPolicies := limitList[adminapi.Policy](maxListedPolicies, errors.New("too many policies"))
+	checks := json.JoinUnmarshalers(parseSettings, limitPolicies)
+	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(checks))
 }
 
 // jsonFile is a JSON document whose errors are reported with their line.

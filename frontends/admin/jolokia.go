@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -55,7 +56,7 @@ func (s *Server) serveJolokia(w http.ResponseWriter, r *http.Request) {
 	charged := newChargedWriter(w, r)
 	defer charged.close()
 	if err := charged.reserve(r, maxSettingsBytes); err != nil {
-		s.respond(w, r, 0, nil, err)
+		s.refuseBody(w, r, err)
 		return
 	}
 	batch, err := parseJolokia(r)
@@ -81,6 +82,9 @@ func setJolokiaHeaders(w http.ResponseWriter) {
 	w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
 }
 
+// maxJolokiaDecodedBytes leaves room for the longest list of ordinary requests.
+const maxJolokiaDecodedBytes = 8 << 20
+
 // parseJolokia parses a request with any content type, and leaves the body readable for a relay.
 func parseJolokia(r *http.Request) (jolokia.Batch, error) {
 	if r.Method != http.MethodPost {
@@ -89,6 +93,9 @@ func parseJolokia(r *http.Request) (jolokia.Batch, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, maxSettingsBytes))
 	if err != nil {
 		return jolokia.Batch{}, fmt.Errorf("reading a body of up to %d bytes: %w", maxSettingsBytes, err)
+	}
+	if decodedBytes(body) > maxJolokiaDecodedBytes {
+		return jolokia.Batch{}, errors.New("the body has too many values; send fewer requests at once")
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	return jolokia.ParsePost(body, r.URL.Query())

@@ -41,13 +41,19 @@ func newChargedWriter(w http.ResponseWriter, r *http.Request) *chargedWriter {
 // reserve charges the memory budget for the request's body, which has at most maxBody bytes. It waits if the memory is
 // not available yet.
 func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
-	if r.ContentLength >= 0 {
+	switch {
+	case maxBody > 0 && r.ContentLength > maxBody:
+		return fmt.Errorf("%w: the request body exceeds %d bytes", core.ErrTooLarge, maxBody)
+	case r.ContentLength >= 0:
 		maxBody = min(maxBody, r.ContentLength)
-	} else {
+	default:
 		// The body's size is unknown, so reserve at most maxSettingsBytes. A larger body then uses memory that the
-		// budget does not count. That excess is bounded, because at most maxLargeBodies requests of unknown size run at
-		// once.
+		// budget counts only once it has been read. That excess is bounded, because at most maxLargeBodies
+		// requests of unknown size run at once.
 		maxBody = min(maxBody, maxSettingsBytes)
+	}
+	if err := c.checkFits(r, bodyCopies*maxBody); err != nil {
+		return err
 	}
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {
 		return errBusy

@@ -143,6 +143,8 @@ func (a *backend) requireDeadLetterQueue(name string, before, after settings.Que
 	switch was, is := before.Redelivery, after.Redelivery; {
 	case is.MaxReceives != 0 && is.MaxReceives != was.MaxReceives:
 		setting = "max_receives"
+	case is.MaxReceives != 0 && was.DeadLetterQueue != "": // the limit must not outlive the queue
+		setting = "max_receives"
 	case after.ExpiredToDLQ && !before.ExpiredToDLQ:
 		setting = "expired"
 	case is.PersistentOnly && !was.PersistentOnly:
