@@ -197,7 +197,11 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 		[]string{"ID", "USER", "STATE", "SOURCE"},
 		func(p *adminapi.AccessKeyList) ([]adminapi.AccessKey, string) { return p.AccessKeys, p.Next },
 		func(k adminapi.AccessKey) []string {
-			return []string{k.ID, k.User, enabledText(!k.Disabled), sourceText(k.Source)}
+			state := enabledText(!k.Disabled)
+			if k.Unreadable {
+				state = "unreadable"
+			}
+			return []string{k.ID, k.User, state, sourceText(k.Source)}
 		})
 	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, adminapi.DeleteAccessKey,
 		"access key", "Remove an access key, which ends its waiting requests"))

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -262,13 +263,21 @@ func (d definitionsAPI) keyNameWarnings(changes []definitions.Entry) (warnings [
 }
 
 func (d definitionsAPI) listAccessKeys(_ *backend, r *http.Request) (adminapi.AccessKeyList, error) {
+	var unreadable []string
+	for _, p := range d.store.Problems() {
+		if p.Unreadable {
+			unreadable = p.Names
+		}
+	}
 	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
 		user := definitions.KeyUser(e)
+		_, isUnreadable := slices.BinarySearch(unreadable, e.Name)
 		return adminapi.AccessKey{
-			ID:       e.Name,
-			User:     user,
-			Disabled: d.has(definitions.KindDisabled, user),
-			Source:   apiSource(e),
+			ID:         e.Name,
+			User:       user,
+			Disabled:   d.has(definitions.KindDisabled, user),
+			Source:     apiSource(e),
+			Unreadable: isUnreadable,
 		}
 	}, definitions.KindAccessKey)
 	return adminapi.AccessKeyList{AccessKeys: keys, Next: next}, err

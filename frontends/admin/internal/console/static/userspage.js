@@ -119,7 +119,7 @@ function keysTab(app) {
     nothing: 'No access keys. Once you add one, SQS and SNS requests must be signed.',
     about: 'SQS and SNS clients sign their requests with an access key. A key has the permissions and quotas of its user.',
     columns: ['ID', 'User', 'State'],
-    cells: (k) => [k.id, k.user, state(k)],
+    cells: (k) => [k.id, k.user, k.unreadable ? 'unreadable: the secret cannot be decrypted' : state(k)],
     tools: [['Add an access key', () => saveKey(app)]],
     actions: (k) => [
       !readOnly(app, k.source) && ['Change secret', () => saveKey(app, k.id)],
