@@ -17,8 +17,9 @@ import (
 // The memory that decoding takes besides the text, including the growth of slices and maps. The two bytes "{}" in a list
 // become a whole struct, so the size of a body is no bound.
 const (
-	decodedObjectBytes = 320
-	decodedValueBytes  = 32
+	decodedObjectBytes  = 320
+	decodedElementBytes = 160 // any other entry of a list, such as a name that becomes a definition
+	decodedValueBytes   = 32
 )
 
 // maxDrainedBytes limits how much of a refused body is read.
@@ -32,10 +33,13 @@ func decodedBytes(body []byte) (n int) {
 		if err != nil {
 			return n
 		}
-		switch token.Kind() {
-		case '{':
+		parent, _ := d.StackIndex(d.StackDepth())
+		switch kind := token.Kind(); {
+		case kind == '{':
 			n += decodedObjectBytes
-		case '}', ']':
+		case kind == '}' || kind == ']':
+		case parent == '[':
+			n += decodedElementBytes
 		default:
 			n += decodedValueBytes
 		}

@@ -32,6 +32,7 @@ func TestLongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
 			{queuePath("q", "messages"), `{"messages":[{"attributes":[` + million + `]}]}`},
 			{adminapi.PublishMessages.Path, `{"topic":"t","messages":[` + million + `]}`},
 			{adminapi.Spec(adminapi.SettleMessages).At("q").URL(), `{"settlements":[` + some + `]}`},
+			{"/api/jolokia/", `{"type":"read","attribute":[` + repeated(`""`, 300_000) + `]}`},
 			{"/api/jolokia/", `{"type":"read","attribute":[` + some + `]}`},
 		} {
 			var before, after runtime.MemStats

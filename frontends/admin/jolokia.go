@@ -83,7 +83,7 @@ func setJolokiaHeaders(w http.ResponseWriter) {
 }
 
 // maxJolokiaDecodedBytes leaves room for the longest list of ordinary requests.
-const maxJolokiaDecodedBytes = 8 << 20
+const maxJolokiaDecodedBytes = 16 << 20
 
 // parseJolokia parses a request with any content type, and leaves the body readable for a relay.
 func parseJolokia(r *http.Request) (jolokia.Batch, error) {
