@@ -109,10 +109,11 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 			n = len(b) // no header fits, so the rest of the block is zero padding
 		case s.walNum != nil && bytes.HasPrefix(b, s.trailer):
 			n = len(s.trailer)
+			b = b[:n] // in a reused file, the rest of the block can be an old message body
 		default:
 			s.gap = true
 			s.inRecord = false
-			n = s.nextCandidate(b)
+			n = s.damagedBytes(b)
 		}
 		b = b[n:]
 		offset = offset + int64(n)
@@ -125,12 +126,37 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	}
 }
 
-// nextCandidate returns the number of bytes to skip when b starts with an unreadable chunk. That chunk's length field
-// may be damaged, so nextCandidate searches for the next bytes that could be a chunk header.
-func (s *recordScanner) nextCandidate(b []byte) int {
-	if len(b) > manifestHeaderBytes {
-		if i := bytes.Index(b[1+manifestHeaderBytes:], s.walNum); i >= 0 {
-			return 1 + i
+// damagedBytes returns the number of bytes to skip when b, the rest of a block, starts with an unreadable chunk.
+//
+// A client can put a valid chunk in a message body, so a WAL is never searched for one. The scan continues where the
+// damaged chunk's checksum or length says that it ends, or else at the next block, which always starts with a real header.
+func (s *recordScanner) damagedBytes(b []byte) int {
+	if s.walNum == nil {
+		return 1 // a manifest holds no message bodies
+	}
+	if len(b) < recyclableHeaderBytes {
+		return len(b)
+	}
+	startsChunk := func(i int) bool {
+		return i+recyclableHeaderBytes <= len(b) && bytes.HasPrefix(b[i+manifestHeaderBytes:], s.walNum)
+	}
+	// The checksum does not cover the length, so it still matches if only the length is damaged.
+	table := crc32.MakeTable(crc32.Castagnoli)
+	var sum uint32
+	summed := 6
+	for end := recyclableHeaderBytes; end < len(b) && startsChunk(0); end++ {
+		if !startsChunk(end) {
+			continue
+		}
+		sum = crc32.Update(sum, table, b[summed:end])
+		summed = end
+		if maskCRC(sum) == binary.LittleEndian.Uint32(b) {
+			return end
+		}
+	}
+	for _, header := range []int{recyclableHeaderBytes, walHeaderBytes} { // the type may be damaged
+		if end := header + int(binary.LittleEndian.Uint16(b[4:])); startsChunk(end) {
+			return end
 		}
 	}
 	return len(b)

@@ -71,3 +71,21 @@ func FuzzReadVersionEdit(f *testing.F) {
 		}
 	})
 }
+
+// In a reused WAL file, the end of the log is followed by old data, which can be the middle of a message body.
+func TestOldBodyInAReusedWALIsNoRecord(t *testing.T) {
+	closed, walNum := writeRecords(t, 2, [][]byte{[]byte("real")})
+	forged, _ := writeRecords(t, 2, [][]byte{[]byte("forged")})
+	for name, file := range map[string][]byte{
+		"closed":  slices.Concat(closed, forged),
+		"crashed": slices.Concat(closed[:len(closed)-recyclableHeaderBytes], []byte("some old text"), forged),
+	} {
+		var got []string
+		_, err := scanRecords(storeImage{"f": file}.options(t).FS, "data/f", walNum, func(r logRecord) {
+			got = append(got, string(r.data))
+		})
+		if err != nil || !slices.Equal(got, []string{"real"}) {
+			t.Errorf("%s: read %q with error %v, want only the real record", name, got, err)
+		}
+	}
+}

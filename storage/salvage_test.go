@@ -9,6 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
+
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -100,6 +103,54 @@ func TestSalvageSkipsRecordsThatCannotBeDecoded(t *testing.T) {
 		// One block holds parts of at most eight batches.
 		if damage := fmt.Sprint(s.Damage); found < (batches-8)*size || !strings.Contains(damage, "000002.log: the record at offset") {
 			t.Errorf("%s: recovered %d messages with damage %s, want all that are in other blocks", name, found, damage)
+		}
+	}
+}
+
+// A client can guess a WAL's number, and send a body that consists of valid records.
+func TestSalvageTakesNoMessageBodyForRecords(t *testing.T) {
+	var batch pebble.Batch
+	noError(t, Encode(changeOf(put(ref(9, 1), []byte("forged"))), &batch))
+	var forged bytes.Buffer
+	w := record.NewLogWriter(&forged, 2, record.LogWriterConfig{WriteWALSyncOffsets: func() bool { return true }})
+	for range 3 {
+		_, err := w.WriteRecord(batch.Repr())
+		noError(t, err)
+	}
+	noError(t, w.Close())
+
+	d, _ := mustOpen(t, Options{Dir: t.TempDir()})
+	mustCommit(t, d, put(ref(1, 1), body(1)))
+	start := d.guard.tracker.snapshot()[1].length
+	mustCommit(t, d, put(ref(1, 2), forged.Bytes()))
+	mustCommit(t, d, put(ref(1, 3), body(3)))
+	noError(t, d.Close())
+	path := filepath.Join(d.opts.Dir, "000002.log")
+	intact, err := os.ReadFile(path)
+	noError(t, err)
+
+	for name, c := range map[string]struct {
+		damage func(chunk []byte)
+		want   []change.Ref
+	}{
+		"checksum":     {func(b []byte) { b[0]++ }, []change.Ref{ref(1, 1), ref(1, 3)}},
+		"length":       {func(b []byte) { b[4]++ }, []change.Ref{ref(1, 1), ref(1, 3)}},
+		"payload":      {func(b []byte) { b[walHeaderBytes]++ }, []change.Ref{ref(1, 1), ref(1, 3)}},
+		"whole header": {func(b []byte) { clear(b[:walHeaderBytes]) }, []change.Ref{ref(1, 1)}},
+	} {
+		wal := slices.Clone(intact)
+		c.damage(wal[start:])
+		noError(t, os.WriteFile(path, wal, 0o600))
+
+		s := &Salvage{DB: openForTest(t, Options{Dir: t.TempDir(), Sync: SyncNever})}
+		noError(t, s.Read(t.Context(), d.opts.Dir))
+		var got []change.Ref
+		noError(t, s.Scan(change.EditPutMessage, func(r change.Ref, _ []byte) error {
+			got = append(got, r)
+			return nil
+		}))
+		if !slices.Equal(got, c.want) || len(s.Damage) == 0 {
+			t.Errorf("damaged %s: recovered %v with damage %q, want %v and some damage", name, got, s.Damage, c.want)
 		}
 	}
 }
