@@ -23,8 +23,7 @@ const (
 
 // The limits of queues.
 const (
-	defaultQueuedMessages = 1000    // Mosquitto's default
-	sessionBytes          = 1 << 30 // applies unless the file states max_queued_bytes
+	defaultQueuedMessages = 1000 // Mosquitto's default
 	// minSharedMessages matches a session's separate buffer for QoS 0. A bridge or $share group has one queue for all
 	// messages, so a lower limit would drop the bursts that Mosquitto forwards without queuing them.
 	minSharedMessages = 100_000
@@ -170,9 +169,6 @@ func (c *converter) largestQueueInMemory() int64 {
 func (c *converter) queueBytes(d directive) *int64 {
 	n := max(c.number(d), 0)
 	if !c.out.Config.Storage.InMemory {
-		if !d.present() {
-			n = sessionBytes
-		}
 		return &n
 	}
 	if largest := c.largestQueueInMemory(); n == 0 || n > largest {
