@@ -80,6 +80,7 @@ func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
 		Deliver:  func(m driver.Incoming) error { return in.add(ctx, m) },
 		Working:  func() { f.status.unblock(f.queue) },
 		Retrying: func(err error) { f.status.block(f.queue, err) },
+		Warn:     f.status.setWarning,
 		Skip:     in.skip,
 	}, fail)
 	if err != nil {

@@ -100,6 +100,30 @@ func TestSQSLinkKeepsWaitingMessagesInvisible(t *testing.T) {
 	p.target.expect("q", "1", "2")
 }
 
+func TestSQSLinkThatCannotExtendTheVisibilityTimeoutWarnsAndContinues(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	p := newPair(t, route{"sqs", "in", false})
+	p.interceptSQS(func(w http.ResponseWriter, action string, _ []byte) bool {
+		denied := action == "ChangeMessageVisibilityBatch"
+		if denied {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprint(w, `{"__type":"com.amazon.coral.service#AccessDeniedException"}`)
+		}
+		return denied
+	})
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+	p.source.send("q", texts("1", "2")...)
+	p.start()
+	p.local.await("a warning", func() bool {
+		links := p.local.links()
+		return len(links) > 0 && strings.Contains(links[0].Warning, "sqs:ChangeMessageVisibility")
+	})
+	p.target.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	p.drained()
+	p.target.expect("q", "1", "2")
+}
+
 func TestStandardSQSQueueGetsTheGroupIfItAcceptsIt(t *testing.T) {
 	each(t, routes("sqs"), func(t *testing.T, r route) {
 		p := newPair(t, r)

@@ -196,6 +196,8 @@ type ReceiverOptions struct {
 	Working func()
 	// Retrying reports a failure after which the receiver continues by itself. It calls Working once it has recovered.
 	Retrying func(error)
+	// Warn reports a problem that does not stop the receiver, but that the operator should fix.
+	Warn func(text string)
 	// Skip reports a message that is too large to be stored, and that therefore stays at the remote. It does not count
 	// toward the limit of Receiver.Grant.
 	Skip func(error)

@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
+	"github.com/aws/smithy-go"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
@@ -301,8 +303,13 @@ func (r *receiver) keepInvisible() {
 		r.mu.Unlock()
 		for part := range slices.Chunk(entries, maxBatch) {
 			// The next round repeats a call that fails. At worst, the messages arrive twice.
-			_, _ = r.conn.client.ChangeMessageVisibilityBatch(r.ctx,
+			_, err := r.conn.client.ChangeMessageVisibilityBatch(r.ctx,
 				&sqs.ChangeMessageVisibilityBatchInput{QueueUrl: r.queue, Entries: part})
+			refusal, ok := errors.AsType[smithy.APIError](err)
+			if ok && strings.HasPrefix(refusal.ErrorCode(), "AccessDenied") {
+				r.o.Warn("messages that wait to be stored can arrive twice, or be dead-lettered at the remote; " +
+					"grant the link's role sqs:ChangeMessageVisibility")
+			}
 		}
 	}
 }
