@@ -16,6 +16,7 @@ const (
 	fromPublish   source = iota
 	fromCopy             // made by a topic or a forwarding rule
 	fromReader           // a copy for a subscriber whose own limits must not affect the publisher
+	fromWill             // a copy of a reliable message, such as an MQTT will, whose publish cannot be refused
 	fromDeferred         // a deferred copy for a queue that could have refused the publish
 	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
@@ -49,6 +50,7 @@ func (a *admission) exemptions() limits {
 		fromPublish: 0,
 		fromCopy:    0,
 		fromReader:  0,
+		fromWill:    0,
 		fromMove:    0,
 		// The publish has been acknowledged, and waiting for this queue would hold up the user's other subscriptions.
 		fromDeferred:  limitLength,
@@ -97,15 +99,14 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			charged -= shares.exemptBytes(user) // so that other publishers' messages do not shut this one out
 		}
 		if err := q.admitSpaceLocked(a.from, d, charged); err != nil {
-			if a.from == fromReader {
-				d.optional = false // nobody has chosen to lose messages when the store fills up
-			}
+			d.noteUsedShare()
 			return err
 		}
 		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {
 			next.groups = a.groups + 1
 			next.lastGroup = d.lane
 			if err := q.lanes.AdmitGroups(next.groups); err != nil {
+				d.noteUsedShare()
 				return err
 			}
 		}
@@ -116,6 +117,14 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	}
 	*a = next
 	return nil
+}
+
+// noteUsedShare makes a reader's copy fail the publish, because its payer has no more space or memory. Unlike a limit of
+// the queue, that is nobody's choice.
+func (d *pendingMessage) noteUsedShare() {
+	if d.from == fromReader {
+		d.optional = false
+	}
 }
 
 // messageSize holds what a queue's limits on each message apply to. The zero value must pass every limit, because it

@@ -37,6 +37,8 @@ func (q *queue) admitSpaceLocked(from source, d *pendingMessage, size int64) err
 	switch {
 	case !e.spaceIsScarce():
 		return nil
+	case from == fromWill && !e.subscriptions.Space.NearlyFull():
+		return nil // nobody could be told of a refusal
 	case q.subscription:
 		deferred := from == fromDeferred || from == fromReader && e.deferred.defers(d.via)
 		if deferred {

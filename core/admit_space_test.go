@@ -137,6 +137,21 @@ func TestAbandonedSessionRefusesOnlyItsPublishes(t *testing.T) {
 	})
 }
 
+func TestAbandonedSessionKeepsWillsUntilTheStoreIsNearlyFull(t *testing.T) {
+	withSmallStore(t, func(t *testing.T, s *smallStore) {
+		const size = 100_000
+		s.subscribe("gone", 1)
+		accepted := s.flood("gone", size, size)
+		will := core.TopicPublish{Topic: "news/gone", SkipFull: true, Messages: []core.Message{{Body: make([]byte, size)}}}
+		for range 2 {
+			_, err := s.as("bob").PublishTopic(t.Context(), will, nil)
+			s.ok(err)
+			s.holds("session/gone0", accepted+1)
+			s.used.Store(smallStoreBytes / 10 * 9)
+		}
+	})
+}
+
 func TestSessionsAbandonedOneAfterAnotherLeaveSpace(t *testing.T) {
 	withSmallStore(t, func(t *testing.T, s *smallStore) {
 		for _, name := range []string{"a", "b", "c", "d", "e", "f", "g"} {

@@ -144,6 +144,25 @@ func TestCostlyTopicSelectorsMissNoMessage(t *testing.T) {
 	})
 }
 
+func TestCostlySubscriberOfATemporaryTopicIsToldOfAGap(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.policy.Store(nil)
+		n.restart()
+		c := n.as("ann")
+		var told atomic.Bool
+		cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowClose}
+		_, err := c.DeclareMemory("session/costly", cfg, c.NewOwner(), func() { told.Store(true) })
+		n.ok(err)
+		options := core.BindingOptions{Selector: likes(100) + " OR a LIKE '%z'"}
+		n.ok(c.Bind(t.Context(), core.Binding{Filter: "$temp/x", Queue: "session/costly", Options: options}))
+
+		n.ok(n.publish("bob", "$temp/x", withHeader("a", strings.Repeat("a", 50_000)+"z")))
+		if !told.Load() {
+			t.Error("the subscriber was not told of the message that it missed")
+		}
+	})
+}
+
 // A selector that needs too much work for the queue's lock must still find every message, in order.
 func TestCostlyQueueSelectorRunsWithoutTheLock(t *testing.T) {
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindFIFO, settings.KindMemory} {
@@ -457,8 +476,8 @@ func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
 			time.Sleep(time.Second)
 			n.restart()
 		}
-		n.ok(n.publish("bob", "news/x", core.Message{}))
-		n.discarded(discard.Overflow, 1)
+		n.fails(n.publish("bob", "news/x", core.Message{}), core.ErrCopyRefused, "a-3")
+		n.discarded(discard.Overflow, 0)
 		_, err := n.receive("ann", "a-3", nil)
 		n.fails(err, core.ErrQuota, `user "ann"`)
 		n.ok(n.as("ann").Purge(t.Context(), "a-1"))

@@ -46,6 +46,15 @@ func (q *queue) checkReceiverLocked(c *Client, pending []pendingMessage) error {
 	return nil
 }
 
+// reportGap tells the subscriber of a memory queue that it has missed a message, unless it accepts losses.
+func (q *queue) reportGap() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.memory != nil && !q.deleted && q.memory.ClosesOnOverflow(q.rec.Config) {
+		q.memory.Close()
+	}
+}
+
 // survivesRefusalBy reports whether o belongs to c's connection, and that connection stays open after a refused publish.
 func (c *Client) survivesRefusalBy(o *Owner) bool {
 	conn := c.Connection()

@@ -370,6 +370,9 @@ func (f *fanout) splitDeferred(l *queueOpsList, bindings []*binding) (_ []*bindi
 				l.noteDiscard(discard.Overflow, b.Queue)
 			}
 			f.outcomes.discardedAll(b, discard.Overflow)
+			if q, err := l.queue(b.Queue); err == nil {
+				q.reportGap()
+			}
 			return true
 		}
 		if !l.deferral.join(b.payer) {

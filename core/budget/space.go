@@ -52,6 +52,15 @@ func (s *Space) Scarce() bool {
 	return used > free
 }
 
+// NearlyFull reports whether less than an eighth of the store is free. That is half of what one used share leaves.
+func (s *Space) NearlyFull() bool {
+	if s.Measure == nil {
+		return false
+	}
+	used, free := s.Measure()
+	return free < (used+free)/8
+}
+
 // Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.
 func (s *Space) Check(p Payer, bytes int64) error {
 	if s.Measure == nil {

@@ -197,7 +197,7 @@ func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState,
 	case !m.ClosesOnOverflow(cfg):
 		return m.Refuses(cfg, st, n, size)
 	case m.full(cfg, st, n, size):
-		m.close()
+		m.Close()
 		return true
 	}
 	return false
@@ -226,7 +226,8 @@ func (m *MemoryBuffer) ClosesOnOverflow(cfg *settings.QueueConfig) bool {
 	return cfg.Overflow == settings.OverflowClose && m.onOverflow != nil
 }
 
-func (m *MemoryBuffer) close() {
+// Close refuses all further messages, and notifies the subscriber. ClosesOnOverflow must be true.
+func (m *MemoryBuffer) Close() {
 	if !m.closed {
 		m.closed = true
 		m.onOverflow()
@@ -263,7 +264,7 @@ func (m *MemoryBuffer) Shrink(
 	cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, session *SessionLeases, limit int64, mayClose bool,
 ) bool {
 	if mayClose && m.ClosesOnOverflow(cfg) {
-		m.close()
+		m.Close()
 	}
 	if m.closed {
 		limit = 0 // the session is ending, and other backlogs must not give way in the meantime
