@@ -248,7 +248,8 @@ func TestAbandonedQueueOfATopicRefusesItsPublishes(t *testing.T) {
 		synctest.Wait()
 		var accepted int64
 		for !errors.Is(s.offer("x", 100_000, 100_000), core.ErrCopyRefused) {
-			if accepted++; s.used.Load() > smallStoreBytes/10*8 {
+			accepted++
+			if s.used.Load() > smallStoreBytes/10*8 {
 				t.Fatal("the queue has more than its share")
 			}
 		}

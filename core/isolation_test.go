@@ -157,6 +157,7 @@ func TestCostlySubscriberOfATemporaryTopicIsToldOfAGap(t *testing.T) {
 		n.ok(c.Bind(t.Context(), core.Binding{Filter: "$temp/x", Queue: "session/costly", Options: options}))
 
 		n.ok(n.publish("bob", "$temp/x", withHeader("a", strings.Repeat("a", 50_000)+"z")))
+		synctest.Wait()
 		if !told.Load() {
 			t.Error("the subscriber was not told of the message that it missed")
 		}

@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -105,19 +104,13 @@ func (q *queue) countSubscriberLocked(o AttachOptions, n int32) {
 		return
 	}
 	if o.Unacknowledged {
-		m.Unacknowledging += n
+		m.AddUnacknowledging(n)
 	}
 	rec := q.rec.WithoutPolicies()
-	closesByDefault := rec.Config.Overflow == settings.OverflowClose && !slices.Contains(rec.Config.Explicit, "overflow")
-	acceptsLoss := m.Unacknowledging > 0 && m.Unacknowledging == q.use.consumers
-	overflow := settings.OverflowClose
-	switch {
-	case acceptsLoss && closesByDefault:
-		overflow = settings.OverflowDropOldest
-	case acceptsLoss || !m.CloseSuspended:
+	overflow, changed := m.ChooseOverflow(rec.Config, q.use.consumers)
+	if !changed {
 		return
 	}
-	m.CloseSuspended = acceptsLoss
 	rec = new(*rec)
 	rec.Config = new(*rec.Config)
 	rec.Config.Overflow = overflow

@@ -37,8 +37,8 @@ type MemoryBuffer struct {
 	// patientUntil is how long publishers may wait for the subscriber, in Unix microseconds; see NoteTaken.
 	patientUntil int64
 
-	Unacknowledging int32 // subscribers with core.AttachOptions.Unacknowledged
-	CloseSuspended  bool  // because of them, settings.OverflowDropOldest has replaced settings.OverflowClose
+	unacknowledging int32 // subscribers with core.AttachOptions.Unacknowledged
+	closeSuspended  bool  // because of them, settings.OverflowDropOldest has replaced settings.OverflowClose
 
 	bytes       atomic.Int64   // memory of the messages
 	newestBytes atomic.Int64   // memory of the newest message
@@ -60,6 +60,25 @@ func (m *MemoryBuffer) SetPrefetch(messages int) { m.prefetch = messages }
 
 // UnlimitedPrefetch reports whether the subscriber has no prefetch limit below MaxInFlight.
 func (m *MemoryBuffer) UnlimitedPrefetch() bool { return m.prefetch == 0 || m.prefetch == MaxInFlight }
+
+// AddUnacknowledging changes the number of subscribers that acknowledge nothing. Call ChooseOverflow afterward.
+func (m *MemoryBuffer) AddUnacknowledging(n int32) { m.unacknowledging += n }
+
+// ChooseOverflow reports whether the caller must replace the overflow policy in the queue's own settings, and with which.
+// A default of settings.OverflowClose is suspended while none of the queue's subscribers acknowledges.
+func (m *MemoryBuffer) ChooseOverflow(own *settings.QueueConfig, subscribers int32) (_ settings.Overflow, changed bool) {
+	closesByDefault := own.Overflow == settings.OverflowClose && !slices.Contains(own.Explicit, "overflow")
+	acceptsLoss := m.unacknowledging > 0 && m.unacknowledging == subscribers
+	switch {
+	case acceptsLoss && closesByDefault:
+		m.closeSuspended = true
+		return settings.OverflowDropOldest, true
+	case !acceptsLoss && m.closeSuspended:
+		m.closeSuspended = false
+		return settings.OverflowClose, true
+	}
+	return own.Overflow, false
+}
 
 // A subscriber earns the time for which publishers wait for it by taking messages. One that takes 20,000 messages or
 // about 32 MiB per second can keep them at its own pace. A slower one delays them in proportion, and a stalled one never.
