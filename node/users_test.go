@@ -109,6 +109,9 @@ func TestMalformedLineDoesNotDelayARevocation(t *testing.T) {
 	if got := log.String(); !strings.Contains(got, "line 1: user") || !strings.Contains(got, "line 2 is") || strings.Contains(got, "secret") {
 		t.Errorf("want the numbers of both lines, and not their text, in the log:\n%s", got)
 	}
+	if _, status := callAdmin(t, n, "GET", "/api/v1/node", ""); strings.Count(status, "line 1: user") != 1 {
+		t.Errorf("want one warning about line 1 in %s", status)
+	}
 	for _, started := range []*broker.Node{n, run(t, broker.Set("users_file", file))} {
 		for user, want := range map[string]bool{"ann": false, "bob": false, "eve": true} {
 			if got := login(t, started.Addr("stomp"), user, "p") == ""; got != want {

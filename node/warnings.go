@@ -44,6 +44,9 @@ func (n *Node) warnings() []string {
 	}
 	all = slices.Concat(all, n.offlineBacklogWarnings(), n.access.emptyChecks(), n.unapplied())
 	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {
+		if p.Credentials() == definitions.KindUser {
+			continue // unapplied includes its warnings
+		}
 		_ = p.Do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
 	}
 	return all
