@@ -95,7 +95,10 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return fmt.Errorf("%s: %w", args[0], err)
 		}
-		return showImport(std, out, res, *dryRun)
+		if err := showImport(std, out, res, *dryRun); err != nil {
+			return err
+		}
+		return checkShardsReached(changesRevoke(res.Changes), res.Outcome)
 	})
 	return cmd
 }

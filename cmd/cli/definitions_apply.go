@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -133,7 +132,7 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 	}
 	applied.Warnings = nil // they have been shown
 	warnPending(a.std, applied.Outcome)
-	if err := checkShardsReached(slices.ContainsFunc(applied.Changes, changeRevokes), applied.Outcome); err != nil {
+	if err := checkShardsReached(changesRevoke(applied.Changes), applied.Outcome); err != nil {
 		return err
 	}
 	return a.conflictError(applied)

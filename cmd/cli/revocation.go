@@ -20,16 +20,21 @@ func requestRevokes(operation string, body any) bool {
 	return key.Replace || slices.Contains(revokingOperations, operation)
 }
 
-// changeRevokes reports whether an entry of adminapi.ApplyResult.Changes can take access away.
-func changeRevokes(change string) bool {
-	return !strings.HasPrefix(change, "add ") || strings.HasPrefix(change, "add permission ")
+// changesRevoke reports whether the changes of an import or of applied files can take access away. An empty list can,
+// because the command may be repeating a revocation.
+func changesRevoke(changes []string) bool {
+	return len(changes) == 0 || slices.ContainsFunc(changes, func(change string) bool {
+		verb, subject, _ := strings.Cut(change, " ")
+		adds := verb == "add" || verb == "create"
+		return !adds || strings.HasPrefix(subject, "permission ")
+	})
 }
 
 // checkShardsReached fails a revocation that has missed a shard, because that shard may still admit the client.
 func checkShardsReached(revokes bool, res adminapi.Outcome) error {
-	if !revokes || len(res.PendingShards) == 0 {
+	if !revokes || !res.MissesShards() {
 		return nil
 	}
-	return fmt.Errorf("shard %d may still grant the previous access; 'broker shard ls' says why it has not got the change",
+	return fmt.Errorf("shard %d may still grant the previous access; 'broker shard ls' says why it lacks the change",
 		res.PendingShards[0])
 }

@@ -113,7 +113,8 @@ func (c *definedCluster) edit(m *harness.Member) {
 	c.latest++
 	config := c.writeFiles(m, c.latest)
 	retry(c.t, "apply the files", func() error {
-		if out, code := c.run(m, "definitions", "apply", "-c", config, "--yes"); code != 0 {
+		out, code := c.run(m, "definitions", "apply", "-c", config, "--yes")
+		if code != 0 && !strings.Contains(out, "may still grant the previous access") { // a shard may be away
 			return errors.New(out)
 		}
 		return nil

@@ -341,7 +341,7 @@ func TestRevocationReportsAnIsolatedShard(t *testing.T) {
 	apply := []string{"definitions", "apply", "-c", c.writeFiles(home.Primary(), 1), "--yes"}
 	for _, args := range [][]string{apply, apply, disable} { // the second command changes nothing
 		out, code := c.run(home.Primary(), args...)
-		if args[0] == "user" && code == 0 {
+		if code == 0 {
 			t.Errorf("the revocation has succeeded without shard 1:\n%s", out)
 		}
 		for _, want := range []string{"not yet in effect on shard 1", "repeat it once the isolation has ended"} {

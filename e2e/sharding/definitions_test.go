@@ -1,8 +1,10 @@
 package sharding
 
 import (
+	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -34,5 +36,22 @@ func TestDefinitionCommandsCoverAllShards(t *testing.T) {
 	c.Shards[1].Kill()
 	want(home, "user disable lamp", "not yet in effect on shard 1")
 	want(home, "user disable lamp", "shard 1 may still grant the previous access")
+	file := filepath.Join(t.TempDir(), "definitions.json")
+	const revocation = `{"version": 1, "users": [{"name": "fan", "disabled": true}]}`
+	if err := os.WriteFile(file, []byte(revocation), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // the second import changes nothing
+		want(home, "definitions import "+file, "shard 1 may still grant the previous access")
+	}
+	res, err := harness.Operator().Post("http://"+home.Admin+"/api/v1/definitions", "application/json",
+		strings.NewReader(revocation))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusAccepted {
+		t.Errorf("the admin API responded with %s, want 202", res.Status)
+	}
 	want(home, "policy set small --match jobs --max-messages 1", "cannot be counted now; pass --yes")
 }

@@ -62,6 +62,9 @@ func (s *Server) definitionRoutes() []route {
 			if applied, ok := res.body.(adminapi.Applied); ok && callerOf(r).dryRun {
 				res.body = applied.Outcome // a generated credential was not stored
 			}
+			if out, ok := res.body.(interface{ MissesShards() bool }); ok && out.MissesShards() {
+				res.status = http.StatusAccepted // an error response would lose the generated credentials
+			}
 			return res, err
 		})
 	}

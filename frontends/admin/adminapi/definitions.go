@@ -319,6 +319,9 @@ type Outcome struct {
 	AdminLogin *AdminLogin `json:"admin_login,omitzero"`
 }
 
+// MissesShards reports whether the change is stored, but not in effect on every shard. The response then has status 202.
+func (o Outcome) MissesShards() bool { return len(o.PendingShards) > 0 }
+
 // AdminLogin is the name and password of a user with the admin role.
 type AdminLogin struct {
 	User     string `json:"user"`

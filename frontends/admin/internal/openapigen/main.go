@@ -214,6 +214,9 @@ func (g *generator) responses(op adminapi.Spec) object {
 	default:
 		add(cmp.Or(op.Status, http.StatusOK), op.Result, op.Out)
 	}
+	if op.Out.Implements(reflect.TypeFor[interface{ MissesShards() bool }]()) {
+		add(http.StatusAccepted, "The change is stored, but the shards in pending_shards still use the previous state.", op.Out)
+	}
 	if other := op.Alternative; other != nil {
 		add(other.Status, other.Result, reflect.TypeOf(other.Body))
 	}
