@@ -79,6 +79,19 @@ func (c *Client) Disabled() bool {
 	return !c.principal.Broker && c.engine.users.Disabled(c.principal.Name)
 }
 
+// RefusedAsAnonymous reports whether the client is anonymous, although every listener now requires a login. A plugin must
+// then send nothing out of the broker for it, and keep its messages. What stays inside the broker reaches no stranger, so
+// anonymous bindings and rules keep running.
+func (c *Client) RefusedAsAnonymous() bool {
+	if c.principal.Broker || c.principal.Name != "" {
+		return false
+	}
+	if c.assumed != nil && c.assumed.RefusesAnonymous {
+		return true
+	}
+	return c.engine.users.RefusesAnonymous()
+}
+
 // removed reports whether the client acts for a user who no longer exists.
 func (c *Client) removed() bool {
 	p := &c.principal

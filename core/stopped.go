@@ -23,6 +23,7 @@ type AccessChange struct {
 	ACL *access.Policy // the whole new ACL; nil allows everything
 	// Disabled and Removed hold the new state of users, by name. Other users keep their state.
 	Disabled, Removed map[string]bool
+	RefusesAnonymous  bool // the change makes Users.RefusesAnonymous true
 }
 
 // FindStopped lists the stored subscriptions, forwarding rules and redrive policies that a change would stop, wholly or
@@ -39,7 +40,7 @@ func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect
 	case err != nil:
 	case change != nil:
 		err = s.visitDelayed(ctx)
-	case e.users.ACL() != nil:
+	case e.users.ACL() != nil, e.users.RefusesAnonymous():
 		var unattributed inspect.Stopped
 		unattributed, err = e.findUnattributed(ctx)
 		s.found.Unattributed = unattributed.Lines("")
@@ -132,7 +133,10 @@ type stoppedScan struct {
 // concerns reports whether the scan can find anything for a user.
 func (s *stoppedScan) concerns(u access.User) bool {
 	c := s.change
-	return c == nil || c.ACL != s.engine.users.ACL() || c.Disabled[u.Name] || c.Removed[u.Name]
+	if c == nil || c.ACL != s.engine.users.ACL() {
+		return true
+	}
+	return c.Disabled[u.Name] || c.Removed[u.Name] || c.RefusesAnonymous
 }
 
 func (s *stoppedScan) visitBinding(b *binding) {

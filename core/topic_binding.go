@@ -760,7 +760,11 @@ func (b *binding) currentAccess(e *Engine) *bindingAccess {
 func (b *binding) accessAfter(e *Engine, change *AccessChange, version *aclVersion) *bindingAccess {
 	a := &bindingAccess{version: version}
 	for _, u := range b.users {
-		r := e.actAfter(u, change).rights()
+		c := e.actAfter(u, change)
+		if b.subscribed != nil && b.subscribed.Webhook && c.RefusedAsAnonymous() {
+			continue
+		}
+		r := c.rights()
 		if r != nil && !e.names.reservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
 			continue
 		}

@@ -111,6 +111,8 @@ type Subscription struct {
 	User *access.User
 	// DeadLetterUser, if not nil, has chosen DeadLetterQueue, so that this user's permissions apply to it instead of User's.
 	DeadLetterUser *access.User
+	// Webhook means that the service sends the copies out of the broker; see [Client.RefusedAsAnonymous].
+	Webhook bool
 	// Copy returns the subscriber's copy of a message. It runs concurrently with other publishes, without engine locks,
 	// and may be called again for the same message.
 	//

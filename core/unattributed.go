@@ -16,7 +16,7 @@ import (
 // up. Such a binding, subscription or rule is unattributed. Stopping it could lose an operator's messages, so it keeps
 // running, and is reported until an operator adopts or deletes it.
 
-// findUnattributed lists the unattributed bindings, subscriptions and rules that the ACL denies to anonymous clients.
+// findUnattributed lists the unattributed bindings, subscriptions and rules that anonymous clients could not create now.
 func (e *Engine) findUnattributed(ctx context.Context) (found inspect.Stopped, _ error) {
 	anonymous := e.actAs(access.User{})
 	services, err := e.userServices()
@@ -65,10 +65,10 @@ func (t *bindingTable) withoutUsers() (all []*binding) {
 // boundByClient reports whether a client seems to have bound an ordinary queue. An operator adopts the binding by creating it
 // again, which changes its origin. The frontend of an internal queue checks each delivery instead.
 func (e *Engine) boundByClient(b *binding) bool {
-	if e.names.reservedQueue(b.Queue) || b.Origin == OriginAdmin || b.Origin == OriginPlugin {
+	if e.names.reservedQueue(b.Queue) || b.Origin.IsOperator() {
 		return false
 	}
-	if b.Origin != OriginCore {
+	if !b.Origin.IsCore() {
 		return true
 	}
 	// The core binds the consumer queue of a virtual topic for whoever creates the queue.

@@ -6,7 +6,7 @@ import (
 )
 
 // Users tells an engine who the users are and what they may do. Its methods must be cheap and safe for concurrent use.
-// Call [Engine.Reauthorize] whenever the result of ACL, Removed or Disabled may have changed.
+// Call [Engine.Reauthorize] whenever the result of ACL, RefusesAnonymous, Removed or Disabled may have changed.
 type Users interface {
 	// ACL returns the current permissions. Nil allows everything.
 	ACL() *access.Policy
@@ -14,6 +14,8 @@ type Users interface {
 	Quotas() *quota.Policy
 	// Authenticates reports whether clients can log in as users. Only the ACL can then authorize one as a bridge.
 	Authenticates() bool
+	// RefusesAnonymous reports whether every listener requires a login. The webhooks of anonymous clients then stop.
+	RefusesAnonymous() bool
 	// Listed reports whether the name has a password or an access key; see Principal.Listed.
 	Listed(name string) bool
 	// Removed reports whether a user who was once listed no longer exists.
@@ -27,9 +29,10 @@ type Users interface {
 // noUsers is the default of Options.Users.
 type noUsers struct{}
 
-func (noUsers) ACL() *access.Policy   { return nil }
-func (noUsers) Quotas() *quota.Policy { return nil }
-func (noUsers) Authenticates() bool   { return false }
-func (noUsers) Listed(string) bool    { return false }
-func (noUsers) Removed(string) bool   { return false }
-func (noUsers) Disabled(string) bool  { return false }
+func (noUsers) ACL() *access.Policy    { return nil }
+func (noUsers) Quotas() *quota.Policy  { return nil }
+func (noUsers) Authenticates() bool    { return false }
+func (noUsers) RefusesAnonymous() bool { return false }
+func (noUsers) Listed(string) bool     { return false }
+func (noUsers) Removed(string) bool    { return false }
+func (noUsers) Disabled(string) bool   { return false }

@@ -213,6 +213,7 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 	}
 	a.node.conns.closeRevoked(nil) // the clients that were admitted without credentials
 	due.consumers = true
+	due.stopped = true // their webhooks
 }
 
 // closeRevoked checks the connections of the users that the entries name, or to whom their keys have belonged.

@@ -39,6 +39,11 @@ func (a *accessState) secure() {
 // requiresLogin reports whether the listeners that use the authenticators refuse anonymous clients.
 func (a *accessState) requiresLogin() bool { return a.secured.Load() || a.node.plugins.AuthRequired() }
 
+// RefusesAnonymous implements core.Users.
+func (a *accessState) RefusesAnonymous() bool {
+	return a.secured.Load() && len(a.node.openListeners()) == 0
+}
+
 // checksAdminLogins reports whether the admin API refuses anonymous clients.
 func (a *accessState) checksAdminLogins() bool {
 	return a.secured.Load() || a.enforces(definitions.KindRole)
@@ -81,11 +86,16 @@ func (a *accessState) closeWithoutLogins() {
 const anonymousSessionsEffect = "clients that log in cannot resume the sessions and durable subscriptions that " +
 	"they made without a login; drain those first, and delete them afterward with 'broker session rm'"
 
+// secures reports whether the plan adds the broker's first credential outside development mode.
+func (p *accessPlan) secures() bool {
+	addsCredentials := p.added[definitions.KindUser] || p.added[definitions.KindAccessKey]
+	return addsCredentials && !p.current.node.config.Dev && !p.current.secured.Load()
+}
+
 // securingEffects describes who is cut off if the plan adds the broker's first credential.
 func (p *accessPlan) securingEffects(ctx context.Context) (effects []string) {
 	n := p.current.node
-	addsCredentials := p.added[definitions.KindUser] || p.added[definitions.KindAccessKey]
-	if !addsCredentials || n.config.Dev || p.current.secured.Load() {
+	if !p.secures() {
 		return nil
 	}
 	if names := n.closingListeners(); len(names) > 0 {

@@ -277,11 +277,12 @@ func (s *brokerStatus) table() (t table) {
 	addFirst(&t, "warning", s.Warnings)
 	addFirst(&t, "stopped", s.Stopped)
 	if len(s.Stopped) > 0 {
-		t.add("", "their users are disabled, removed or lack a permission; restore the access, or delete them")
+		t.add("", "their users are disabled, removed or anonymous, or lack a permission; "+
+			"restore the access, or delete them (docs/deploy/permissions.md)")
 	}
 	addFirst(&t, "no owner", s.Unattributed)
 	if len(s.Unattributed) > 0 {
-		t.add("", "an anonymous client may have made these, and the ACL does not stop them; "+
+		t.add("", "an anonymous client may have made these, but they keep running; "+
 			"adopt or delete them (docs/deploy/permissions.md)")
 	}
 	for _, q := range s.Attention {

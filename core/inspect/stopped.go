@@ -13,7 +13,7 @@ type Stopped struct {
 	First []string // descriptions, in sorted order
 	Total int
 	// Unattributed describes those that keep running because their author is unknown, although an anonymous client may
-	// have made them, and the ACL no longer allows that.
+	// have made them, and no longer could.
 	Unattributed []string
 }
 

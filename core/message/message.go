@@ -59,6 +59,12 @@ const (
 	OriginPlugin Origin = 15
 )
 
+// IsCore reports whether o is the core itself.
+func (o Origin) IsCore() bool { return o == OriginCore }
+
+// IsOperator reports whether o is the admin API or a plugin that an operator has added.
+func (o Origin) IsOperator() bool { return o == OriginAdmin || o == OriginPlugin }
+
 // Priority is the priority that a publisher asks for: a level from 1 to MaxPriority, or PriorityLowest. The zero value
 // selects DefaultPriority.
 type Priority int8

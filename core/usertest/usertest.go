@@ -43,6 +43,9 @@ func (u *Users) Quotas() *quota.Policy {
 // Authenticates implements core.Users.
 func (*Users) Authenticates() bool { return false }
 
+// RefusesAnonymous implements core.Users.
+func (*Users) RefusesAnonymous() bool { return false }
+
 // Listed implements core.Users.
 func (u *Users) Listed(name string) bool { return u.HasUser != nil && u.HasUser(name) }
 

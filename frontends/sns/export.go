@@ -36,12 +36,14 @@ type exportedSubscription struct {
 	DeadLetterQueue string            `json:"dead_letter_queue,omitzero"`
 	User            *access.User      `json:"user,omitzero"`             // whose permissions limit the subscription
 	DeadLetterUser  *access.User      `json:"dead_letter_user,omitzero"` // if another user has chosen the dead-letter queue
+	// NoOwner means that the author is unknown. It keeps an import of an unedited export from adopting the subscription.
+	NoOwner bool `json:"no_owner,omitzero"`
 }
 
 func (s *subscription) exported() exportedSubscription {
 	e := exportedSubscription{
 		Protocol: s.Protocol, Endpoint: s.shownEndpoint(), Attributes: maps.Clone(s.Attributes),
-		DeadLetterQueue: s.deadLetterQueue, User: s.User, DeadLetterUser: s.DeadLetterUser,
+		DeadLetterQueue: s.deadLetterQueue, User: s.User, DeadLetterUser: s.DeadLetterUser, NoOwner: s.unattributed(),
 	}
 	delete(e.Attributes, attrRedrivePolicy)
 	if s.Protocol == protocolSQS {
@@ -64,6 +66,7 @@ func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subsc
 		Attributes:     map[string]string{},
 		User:           e.User,
 		DeadLetterUser: e.DeadLetterUser,
+		Imported:       !e.NoOwner,
 	}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("", "sqs", e.Endpoint)
@@ -214,7 +217,7 @@ func (im *topicImport) skipMasked(t *topic, sub *subscription) {
 	want := sub.exported()
 	if !slices.ContainsFunc(t.subscriptions, func(other *subscription) bool {
 		have := other.exported()
-		return have.Endpoint == want.Endpoint && have.sameSettings(want)
+		return have.Endpoint == want.Endpoint && have.sameSettings(want) && !sub.adopts(other)
 	}) {
 		im.warnings = append(im.warnings, fmt.Sprintf(
 			"skipped the subscription of %s to SNS topic %s: replace %s in its URL with the secret",
@@ -234,7 +237,6 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 	case old == nil || old.State == stateDeleted:
 		r := sub.subscriptionRecord
 		r.URLBase = im.ownURL()
-		r.Imported = true
 		if old != nil {
 			r.ID = old.ID
 		}
@@ -243,8 +245,9 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 				" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
 		}
 		im.add("create "+subject, func() error { return im.subscribe(ctx, im.broker, &r) })
-	case old.unattributed() && sub.User == nil:
+	case sub.adopts(old):
 		r := old.subscriptionRecord
+		r.User = nil
 		r.Attributes = sub.Attributes
 		r.DeadLetterUser = sub.DeadLetterUser
 		r.Imported = true

@@ -195,8 +195,12 @@ func (r *outboxRunner) deliver(
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
 		client.Discards().AddInQueue(discard.SubscriptionEnded, sub.queue, 1)
-	case client.Disabled():
-		sub.outbox.lastError.Store(&deliveryError{"paused: the user is disabled", time.Now()})
+	case client.Disabled(), client.RefusedAsAnonymous():
+		reason := "paused: the user is disabled"
+		if client.RefusedAsAnonymous() {
+			reason = "paused: an anonymous client subscribed, and the broker now requires a login"
+		}
+		sub.outbox.lastError.Store(&deliveryError{reason, time.Now()})
 		wait.For(ctx.Done(), time.Second)
 		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):

@@ -361,6 +361,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		DeadLetterQueue: sub.deadLetterQueue,
 		User:            r.User,
 		DeadLetterUser:  r.DeadLetterUser,
+		Webhook:         r.isHTTP(),
 		FilterPolicy:    r.describeFilter(),
 		Cost:            sub.filter.Cost(),
 		Copy:            func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },

@@ -32,6 +32,13 @@ func (s *subscription) describe() string {
 // unattributed reports whether the subscription's author is unknown. Declaring or importing it adopts it.
 func (r *subscriptionRecord) unattributed() bool { return r.User == nil && !r.Declared && !r.Imported }
 
+// adopts reports whether importing r makes the operator the owner of old, which has no owner or is an anonymous webhook.
+func (r *subscriptionRecord) adopts(old *subscription) bool {
+	anonymousWebhook := old.isHTTP() && old.User != nil && old.User.Name == ""
+	ownerless := old.unattributed() || anonymousWebhook
+	return ownerless && r.Imported && r.User == nil
+}
+
 // Webhooks implements [core.UserService].
 func (s *service) Webhooks(user string) (found []string) {
 	for _, sub := range s.allSubscriptions() {
@@ -52,7 +59,8 @@ func (s *service) Unattributed(c *core.Client) (found []string) {
 		if err == nil && sub.Protocol == protocolSQS {
 			err = c.Check(core.OnQueue(access.Write, sub.queue))
 		}
-		if err != nil {
+		refused := sub.isHTTP() && c.RefusedAsAnonymous()
+		if err != nil || refused {
 			found = append(found, sub.describe())
 		}
 	}

@@ -357,8 +357,8 @@ type Overview struct {
 	// Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of
 	// others.
 	Stopped []string `json:"stopped,omitempty"`
-	// Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and the ACL
-	// no longer allows that.
+	// Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and no
+	// longer could.
 	Unattributed []string `json:"unattributed,omitempty"`
 }
 
