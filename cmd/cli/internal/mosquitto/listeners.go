@@ -72,6 +72,9 @@ func (c *converter) convertListeners() (open []*listener) {
 		case !l.hasLogin():
 			c.note(l.start, notes.Changed, "port %d stays closed, because nobody could log in there; "+
 				"it needs password_file, allow_anonymous or client certificates", l.port)
+			if same < 0 { // the port can be open nevertheless: after a reload, or because of a flag
+				c.listeners[l.name()] = configs.Listener{AllowAnonymous: new(false)}
+			}
 		case same >= 0:
 			c.refuse(l.start, "LeaseMQ has one listener each for TCP, TLS, WebSocket and WebSocket over TLS, "+
 				"and %s is of the same kind; remove one, and move its clients to the other", open[same].start.position())
