@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -300,7 +301,7 @@ func (l *Listener) Close() error {
 	l.closed = true
 	close(l.done)
 	l.mu.Unlock()
-	defer l.refusing.Wait()
+	defer crash.Wait(&l.refusing)
 	return l.inner.Close()
 }
 
