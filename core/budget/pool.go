@@ -143,14 +143,10 @@ func (p *Pool) capacity() int64 {
 
 func (p *Pool) ceiling() int64 { return p.capacity() * 5 / 4 }
 
-// MaxBytes returns the most that the account could hold without being evicted, if no other used any memory. A brief use
-// may exceed the pool's capacity.
-func (a *Account) MaxBytes(brief bool) int64 {
-	switch {
-	case a == nil:
+// MaxBytes returns the most that the account could hold without being evicted, if no other used any memory.
+func (a *Account) MaxBytes() int64 {
+	if a == nil {
 		return math.MaxInt64
-	case brief:
-		return a.pool.maxCapacity * 5 / 4
 	}
 	return a.pool.maxCapacity
 }

@@ -47,9 +47,8 @@ func decodedBytes(body []byte) (n int) {
 }
 
 // checkFits refuses a request that needs n bytes of memory, if waiting for them would not help.
-func (c *chargedWriter) checkFits(r *http.Request, n int64) error {
-	brief := r.Context().Value(slowKey{}) == nil
-	if most := c.account.MaxBytes(brief); n > most {
+func (c *chargedWriter) checkFits(n int64) error {
+	if most := c.account.MaxBytes(); n > most {
 		return fmt.Errorf("%w: the request needs %d MiB of memory, but requests can use at most %d MiB; "+
 			"send it in smaller parts, or raise node.memory_limit", core.ErrTooLarge, n>>20+1, most>>20)
 	}
@@ -59,12 +58,12 @@ func (c *chargedWriter) checkFits(r *http.Request, n int64) error {
 // readBody reads a body of up to maxBody bytes for which reserve has been called. It charges what reserve could not know:
 // the length of a chunked body, and the memory for many small values.
 func (c *chargedWriter) readBody(r *http.Request, maxBody int64) ([]byte, error) {
-	body, err := readBody(r, min(maxBody, c.account.MaxBytes(true)/bodyCopies))
+	body, err := readBody(r, min(maxBody, c.account.MaxBytes()/bodyCopies))
 	if err != nil {
 		return nil, err
 	}
 	needed := max(bodyCopies*len(body), len(body)+decodedBytes(body))
-	if err := c.checkFits(r, int64(needed)); err != nil {
+	if err := c.checkFits(int64(needed)); err != nil {
 		return nil, err
 	}
 	if more := needed - c.bytes; more > 0 {

@@ -52,7 +52,8 @@ func TestLongListsAreRefusedBeforeTheyAreDecoded(t *testing.T) {
 func TestBodyThatCanNeverFitGetsAResponse(t *testing.T) {
 	n := start(t, withClientBudget(16<<20))
 	n.create("q", "")
-	body := `{"messages":[{"body":"` + strings.Repeat("x", 12<<20) + `"}]}`
+	// Its three copies exceed the capacity only slightly, which the pool tolerates for half a second.
+	body := `{"messages":[{"body":"` + strings.Repeat("x", 6<<20) + `"}]}`
 	for header, text := range map[string]string{
 		fmt.Sprint("Content-Length: ", len(body)): body,
 		"Transfer-Encoding: chunked":              fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(body), body),
