@@ -785,8 +785,8 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 }
 
 func TestEmbeddedClusterNodeNamesTheMissingImport(t *testing.T) {
-	err := startError(t, broker.Data(t.TempDir()), broker.Set("node.name", "a"), broker.Set("cluster.join", "127.0.0.1:1"))
-	if !strings.Contains(err.Error(), "broker.WithClustering(natsserver.Start)") {
+	_, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.Set("node.name", "a"), broker.Set("cluster.join", "127.0.0.1:1"))
+	if err == nil || !strings.Contains(err.Error(), "broker.WithClustering(natsserver.Start)") {
 		t.Errorf("the error does not say what to add: %v", err)
 	}
 }

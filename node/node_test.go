@@ -48,7 +48,7 @@ func run(t *testing.T, options ...broker.Option) *broker.Node {
 // startError returns the error from starting a node, and fails the test if there is none.
 func startError(t *testing.T, options ...broker.Option) error {
 	t.Helper()
-	node, err := broker.Run(t.Context(), options...)
+	node, err := broker.Run(t.Context(), append([]broker.Option{clustering}, options...)...)
 	if err == nil {
 		_ = node.Close()
 		t.Errorf("Run succeeded, want an error")

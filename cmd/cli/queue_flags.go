@@ -25,7 +25,7 @@ var queueFlagHelp = map[string]struct{ placeholder, summary string }{
 	"max_message_size":            {"SIZE", "maximum size of a message, or unlimited"},
 	"max_messages":                {"N", "maximum number of messages, or unlimited"},
 	"max_size":                    {"SIZE", "maximum total size of the messages, or unlimited"},
-	"overflow":                    {"ACTION", "when full: reject (default for queues), drop-oldest or close"},
+	"overflow":                    {"ACTION", "when full: reject (default), drop-oldest or close"},
 	"content_dedup":               {"", "FIFO: detect duplicates by a hash of the body"},
 	"dedup_scope":                 {"SCOPE", "FIFO: detect duplicates per queue (default) or group"},
 	"delivery_records":            {"MODE", "write deliveries to disk async (default) or sync"},

@@ -52,7 +52,7 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 		// requests of unknown size run at once.
 		maxBody = min(maxBody, maxSettingsBytes)
 	}
-	if err := c.checkFits(bodyCopies*maxBody); err != nil {
+	if err := c.checkFits(bodyCopies * maxBody); err != nil {
 		return err
 	}
 	if c.account.Reserve(r.Context(), bodyCopies*int(maxBody)) != nil {

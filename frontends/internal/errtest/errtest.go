@@ -26,7 +26,7 @@ func Refusals() []error {
 		core.ErrNoQueue, core.ErrInvalidName, core.ErrMissingGroup, core.ErrMissingDedupID,
 		core.ErrFIFODelay, core.ErrForbidden, core.ErrQueueFull, core.ErrCopyRefused,
 		core.ErrDiskFull, core.ErrStoreFull, core.ErrQuota, core.ErrOverLimit,
-		core.ErrTooManyBindings, message.ErrSelectorWork)
+		core.ErrTooManyBindings, core.ErrReceiverBehind, message.ErrSelectorWork)
 }
 
 // Settlements returns the errors with which the core refuses an acknowledgement.
