@@ -2167,7 +2167,7 @@ components:
             type: string
           type: array
         unattributed:
-          description: Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and the ACL no longer allows that.
+          description: Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and no longer could.
           items:
             type: string
           type: array
@@ -4144,6 +4144,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -4186,6 +4192,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -4940,6 +4952,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Imported"
           description: What the import changed.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Imported"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -4990,6 +5008,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/ApplyResult"
           description: What changed, and what conflicts.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ApplyResult"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -5468,6 +5492,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -5555,6 +5585,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -5647,6 +5683,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -5734,6 +5776,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -7033,6 +7081,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -7120,6 +7174,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -7901,6 +7961,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -7943,6 +8009,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -8024,6 +8096,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -8082,6 +8160,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -8130,6 +8214,12 @@ paths:
               schema:
                 $ref: "#/components/schemas/Applied"
           description: The change is stored.
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored, but the shards in pending_shards still use the previous state.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
