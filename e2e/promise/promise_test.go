@@ -13,28 +13,28 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
-// choosers says who chose each kind of discard. A default of the broker is nobody's choice.
+// choosers names the party who chose each kind of discard. A default of the broker does not count as a choice.
 var choosers = map[discard.Reason]string{
 	discard.Expired:           "the sender, with a time to live",
-	discard.Overflow:          "whoever set a limit, or a receiver that does not acknowledge; any other receiver is told",
+	discard.Overflow:          "the author of a limit, or a receiver that does not acknowledge; others are disconnected",
 	discard.Rejected:          "the receiver",
-	discard.MaxReceives:       "whoever limited the attempts without a dead-letter queue",
-	discard.TooLarge:          "whoever gave the queue or subscriber a size limit",
-	discard.NoQueue:           "whoever deleted the queue that a rule, subscription or reply address names",
+	discard.MaxReceives:       "the user who limited the attempts without a dead-letter queue",
+	discard.TooLarge:          "the user who gave the queue or subscriber a size limit",
+	discard.NoQueue:           "the user who deleted the queue that a rule, subscription or reply address names",
 	discard.Denied:            "the operator, with the ACL",
 	discard.Refused:           "the sender, with a publish that its protocol cannot refuse",
-	discard.Purged:            "whoever purged the queue",
-	discard.QueueDeleted:      "whoever deleted the queue or gave it an expiry",
+	discard.Purged:            "the user who purged the queue",
+	discard.QueueDeleted:      "the user who deleted the queue or gave it an expiry",
 	discard.SubscriptionEnded: "the receiver, with a destination that ends with its connection",
 	discard.Deleted:           "the operator",
-	discard.Retention:         "whoever set a retention, or created the queue under the rules of SQS",
+	discard.Retention:         "the user who set a retention, or created the queue under the rules of SQS",
 	discard.TooManyAttributes: "the subscriber, with raw delivery under the rules of SNS",
 }
 
 func TestSomeoneChoseEveryDiscard(t *testing.T) {
 	for reason := range discard.NumReasons {
 		if choosers[reason] == "" {
-			t.Errorf("nobody chose to discard messages for the reason %q", reason)
+			t.Errorf("add the party who chooses the discard reason %q to choosers", reason)
 		}
 	}
 }
@@ -46,7 +46,7 @@ type row struct {
 	open func(*testing.T) route
 }
 
-// kind says what a destination promises.
+// kind is the guarantee of a destination.
 type kind int
 
 const (
@@ -128,7 +128,7 @@ type load struct{ count, bytes int }
 
 var (
 	lightLoad = load{40, 1000}
-	// overflowingLoad exceeds what a destination in memory holds, even while its receiver takes messages.
+	// overflowingLoad exceeds the capacity of a destination in memory, even while its receiver takes messages.
 	overflowingLoad = load{96, 2_000_000}
 	// heavyLoad has the largest messages that every stored destination accepts.
 	heavyLoad = load{96, 1_000_000}
@@ -139,7 +139,7 @@ var (
 func (l load) body(i int) string { return fmt.Sprintf("%06d", i) + strings.Repeat("x", l.bytes-6) }
 
 // TestConfirmedMessagesArrive lets a sender outrun a receiver that acknowledges. Each confirmed message must then arrive,
-// unless the receiver was told.
+// unless the sender was refused or the receiver was disconnected.
 func TestConfirmedMessagesArrive(t *testing.T) {
 	storedLoad := tier.Size(t, lightLoad, heavyLoad)
 	for _, r := range rows() {
@@ -208,7 +208,7 @@ func (r row) run(t *testing.T, l load, p pace) {
 		t.Fatalf("%d of %d confirmed messages arrived: %v", len(got.numbers), confirmed, got.ended)
 	}
 	if got.ended != nil {
-		t.Logf("the receiver was told after %d of %d messages: %v", len(got.numbers), confirmed, got.ended)
+		t.Logf("the receiver was disconnected after %d of %d messages: %v", len(got.numbers), confirmed, got.ended)
 	}
 }
 
