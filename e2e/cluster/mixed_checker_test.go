@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -28,6 +29,8 @@ type mixedHolder struct {
 	name  string
 	auto  bool      // auto-ack: messages are deleted on delivery
 	until time.Time // earliest time at which this subscription or receive call may lose its leases; zero means never
+	// gaveBack has the lowest number that this subscription has given back of each FIFO group.
+	gaveBack map[mixedKey]int
 }
 
 // mixedLease records one delivery. While the lease is active, no other consumer may receive the message.
@@ -42,8 +45,37 @@ type mixedLease struct {
 // active reports whether this lease is definitely still in effect at the given time. If it is, the broker must hide the
 // message from other consumers.
 func (h *mixedLease) active(now time.Time) bool {
+	if h.mayBeRecalled() {
+		return false
+	}
 	return !h.released && !h.holder.auto && (h.until.IsZero() || now.Before(h.until)) && (h.holder.until.IsZero() || now.Before(h.holder.until))
 }
+
+// giveBack ends the lease. In a FIFO queue, the broker then recalls the subscription's later messages of the group.
+func (h *mixedLease) giveBack() {
+	h.released = true
+	if !isFIFO(h.queue) || !h.until.IsZero() {
+		return
+	}
+	number := h.entry.key.number
+	if h.queue != h.entry.key.queue {
+		number = -1 // dead letters need not be in the order of their numbers
+	}
+	if h.holder.gaveBack == nil {
+		h.holder.gaveBack = map[mixedKey]int{}
+	}
+	if lowest, ok := h.holder.gaveBack[h.group()]; !ok || number < lowest {
+		h.holder.gaveBack[h.group()] = number
+	}
+}
+
+// mayBeRecalled reports whether giveBack may have ended this lease, which can also be on its way to the client then.
+func (h *mixedLease) mayBeRecalled() bool {
+	lowest, ok := h.holder.gaveBack[h.group()]
+	return ok && h.entry.key.number > lowest
+}
+
+func (h *mixedLease) group() mixedKey { return mixedKey{queue: h.queue, group: h.entry.key.group} }
 
 // mixedArrival is a delivery as observed by a client.
 type mixedArrival struct {
@@ -319,8 +351,15 @@ func (b *mixedChecker) releasing(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, h := range leases {
-		h.released = true
+		h.giveBack()
 	}
+}
+
+// anyRecalled reports whether the broker may have recalled one of these deliveries; see mixedLease.giveBack.
+func (b *mixedChecker) anyRecalled(leases []*mixedLease) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.ContainsFunc(leases, (*mixedLease).mayBeRecalled)
 }
 
 // settling records that a client is about to delete or acknowledge these messages.
@@ -385,6 +424,9 @@ func (b *mixedChecker) rejected(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, h := range leases {
+		if h.mayBeRecalled() {
+			continue
+		}
 		if _, dead := b.maxReceives[h.queue]; !dead {
 			h.entry.deletedAt = b.now()
 		} else if !b.mayRedrive(h.queue) {
@@ -399,7 +441,7 @@ func (b *mixedChecker) failed(leases ...*mixedLease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, h := range leases {
-		if h.queue == h.entry.key.queue && !b.mayRedrive(h.queue) {
+		if h.queue == h.entry.key.queue && !b.mayRedrive(h.queue) && !h.mayBeRecalled() {
 			limit, limited := b.maxReceives[h.queue]
 			b.fail(h.entry, limit, limited)
 		}

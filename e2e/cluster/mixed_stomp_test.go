@@ -347,6 +347,9 @@ func (s *mixedSTOMP) settle(r *rand.Rand, tx *mixedTx) error {
 			overLimit = overLimit || d.count > maxMixedNacks
 		}
 	}
+	if tx != nil && s.checker.anyRecalled(leases) {
+		return nil // the commit would fail
+	}
 	headers := []string{"id", sub.unacked[last].ack}
 	command, begin, done := "ACK", func() { s.checker.settling(leases...) }, func() { s.checker.settled(leases...) }
 	switch n := r.IntN(20); {

@@ -136,8 +136,8 @@ func TestFiguresOfBusySQSWorkers(t *testing.T) {
 	n.Stop()
 	n = harness.StartNode(t, "--data", data)
 	awaitRows(t, n, "status", "messages 7 (0 in dead-letter queues)")
-	awaitRows(t, n, "queue ls", "q standard 7 0 7 0 35 * polling 0 0")
-	awaitRows(t, n, "queue consumers q", "clients not listed - -")
+	// The store does not say whether a worker holds a message or has released it with a delay.
+	awaitRows(t, n, "queue ls", "q standard 7 0 7 0 35 * 0 0 0")
 	awaitRows(t, n, "queue show q", "traffic since the last restart or failover:", "published 0")
 }
 
