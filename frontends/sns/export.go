@@ -172,7 +172,7 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 	r.DataProtectionPolicy = cmp.Or(e.DataProtectionPolicy, old.DataProtectionPolicy)
 	newPolicy := r.Attributes[attrPolicy] != old.Attributes[attrPolicy] || r.DataProtectionPolicy != old.DataProtectionPolicy
 	if newPolicy && r.restrictions().Deny != "" && im.aws.EnforcesPolicies() {
-		return errors.New(awswire.TextNoDeny)
+		return fmt.Errorf("invalid policy: %s", awswire.TextNoDeny)
 	}
 	save := func() error { return im.saveTopic(ctx, im.broker, r) }
 	if t == nil {
