@@ -21,7 +21,7 @@ func (e *Engine) isSubscription(queue string) bool {
 }
 
 // spaceIsScarce reports whether the store is full enough for the shares of it to apply; see budget.Space.
-func (e *Engine) spaceIsScarce() bool { return e.subscriptions.Space.Scarce() }
+func (e *Engine) spaceIsScarce() bool { return e.subscriptions.Scarce() }
 
 // checkSpaceLocked returns ErrQuota if the queue has no space in the store for size more bytes.
 func (q *queue) checkSpaceLocked(size int64) error {
@@ -37,8 +37,12 @@ func (q *queue) admitSpaceLocked(from source, d *pendingMessage, size int64) err
 	switch {
 	case !e.spaceIsScarce():
 		return nil
-	case from == fromWill && !e.subscriptions.Space.NearlyFull():
-		return nil // nobody could be told of a refusal
+	case from == fromWill:
+		err := q.admitSpaceLocked(fromCopy, d, size)
+		if err != nil && !e.subscriptions.Space.Overdraw(d.counted) { // nobody could be told of a refusal
+			return err
+		}
+		return nil
 	case q.subscription:
 		deferred := from == fromDeferred || from == fromReader && e.deferred.defers(d.via)
 		if deferred {
@@ -129,11 +133,10 @@ type offlineBacklogs struct {
 }
 
 // OfflineBacklogs returns the largest offline sessions and durable subscriptions, if all offline ones together take
-// much of the store, or at least enough bytes unless that is 0. Publishes that match them will be the first to be refused.
+// much of their share. Publishes that match them will be the first to be refused.
 // The result can be a few seconds old, and must not be modified.
-func (e *Engine) OfflineBacklogs(enough int64) []budget.Subscription {
-	notable := func(bytes int64) bool { return e.subscriptions.Notable(bytes) || enough > 0 && bytes >= enough }
-	if !notable(e.subscriptions.Bytes()) {
+func (e *Engine) OfflineBacklogs() []budget.Subscription {
+	if !e.subscriptions.Notable(e.subscriptions.Bytes()) {
 		return nil
 	}
 	c := &e.offlineBacklogs
@@ -149,7 +152,7 @@ func (e *Engine) OfflineBacklogs(enough int64) []budget.Subscription {
 	}
 
 	all := e.subscriptions.List()
-	largest = e.largestOffline(all, notable)
+	largest = e.largestOffline(all)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.largest = largest
@@ -158,13 +161,13 @@ func (e *Engine) OfflineBacklogs(enough int64) []budget.Subscription {
 }
 
 // largestOffline chooses the result of OfflineBacklogs. It overwrites all.
-func (e *Engine) largestOffline(all []budget.Subscription, notable func(bytes int64) bool) []budget.Subscription {
+func (e *Engine) largestOffline(all []budget.Subscription) []budget.Subscription {
 	offline := slices.DeleteFunc(all, func(b budget.Subscription) bool { return !e.offlineQueue(b.Name) })
 	var total int64
 	for _, b := range offline {
 		total += b.Charged
 	}
-	if !notable(total) {
+	if !e.subscriptions.Notable(total) {
 		return nil
 	}
 	slices.SortFunc(offline, func(a, b budget.Subscription) int {

@@ -26,12 +26,15 @@ type smallStore struct {
 }
 
 // withSmallStore runs a test without an ACL, with one user, and with a subscriber that may not publish.
-func withSmallStore(t *testing.T, test func(*testing.T, *smallStore)) {
+func withSmallStore(t *testing.T, test func(*testing.T, *smallStore), tunes ...func(*core.Options)) {
 	for name, subscriber := range map[string]string{"no ACL": "", "one user": "bob", "reader": "ann"} {
 		t.Run(name, func(t *testing.T) {
 			s := &smallStore{subscriber: subscriber}
 			tune := func(o *core.Options) {
 				o.Space = func() (int64, int64) { return s.used.Load(), max(smallStoreBytes-s.used.Load(), 0) }
+				for _, tune := range tunes {
+					tune(o)
+				}
 			}
 			withUsers(t, tune, func(t *testing.T, n *aclNode) {
 				s.aclNode = n
@@ -97,7 +100,7 @@ func (s *smallStore) names(want ...string) {
 	s.t.Helper()
 	time.Sleep(2 * time.Second)
 	var got []string
-	for _, b := range s.engine.OfflineBacklogs(0) {
+	for _, b := range s.engine.OfflineBacklogs() {
 		got = append(got, b.Name)
 	}
 	if !slices.Equal(got, want) {
@@ -111,9 +114,6 @@ func TestAbandonedSessionRefusesOnlyItsPublishes(t *testing.T) {
 		s.subscribe("gone", 1)
 		s.ok(s.offer("gone", size, size))
 		s.names()
-		if got := s.engine.OfflineBacklogs(size); len(got) != 1 {
-			t.Errorf("got the backlogs %v above %d bytes, want one", got, size)
-		}
 		for range 10 {
 			s.ok(s.offer("gone", size, size))
 		}
@@ -137,19 +137,66 @@ func TestAbandonedSessionRefusesOnlyItsPublishes(t *testing.T) {
 	})
 }
 
-func TestAbandonedSessionKeepsWillsUntilTheStoreIsNearlyFull(t *testing.T) {
+func TestAbandonedSessionKeepsWillsUnlessTheyFloodTheStore(t *testing.T) {
 	withSmallStore(t, func(t *testing.T, s *smallStore) {
-		const size = 100_000
+		const size, willSize = 100_000, 10_000
 		s.subscribe("gone", 1)
 		accepted := s.flood("gone", size, size)
-		will := core.TopicPublish{Topic: "news/gone", SkipFull: true, Messages: []core.Message{{Body: make([]byte, size)}}}
-		for range 2 {
-			_, err := s.as("bob").PublishTopic(t.Context(), will, nil)
-			s.ok(err)
-			s.holds("session/gone0", accepted+1)
-			s.used.Store(smallStoreBytes / 10 * 9)
+		publishWills := func(count int) {
+			for range count {
+				m := core.Message{Body: make([]byte, willSize)}
+				will := core.TopicPublish{Topic: "news/gone", SkipFull: true, Messages: []core.Message{m}}
+				_, err := s.as("bob").PublishTopic(t.Context(), will, nil)
+				s.ok(err)
+			}
+		}
+		publishWills(10)
+		s.used.Store(smallStoreBytes / 100 * 95) // other queues have taken most of the rest
+		publishWills(10)
+		s.holds("session/gone0", accepted+20)
+
+		publishWills(100)
+		stats, err := s.as("operator").Stats(t.Context(), "session/gone0")
+		s.ok(err)
+		if taken := (int64(stats.Messages) - accepted - 10) * willSize; taken > smallStoreBytes-s.used.Load() {
+			t.Errorf("a flood of wills took %d bytes, which is more than was free", taken)
 		}
 	})
+}
+
+func TestSmallerSessionOutlastsManyAbandonedOnes(t *testing.T) {
+	withSmallStore(t, func(t *testing.T, s *smallStore) {
+		const sessions, size = 15, 2000
+		s.subscribe("fleet", sessions)
+		each := s.flood("fleet", 400, sessions*464) * 464
+		s.subscribe("sleeper", 1)
+		if got := s.flood("sleeper", size, size) * size; got < each/2 {
+			t.Errorf("a session was refused at %d bytes, beside abandoned ones of %d", got, each)
+		}
+		s.servesBystanders()
+	})
+}
+
+func TestOfflineSessionsHaveAShareOfAnUnmeasuredDatabase(t *testing.T) {
+	const size, share = 100_000, 2 << 20
+	withSmallStore(t, func(t *testing.T, s *smallStore) {
+		s.subscribe("gone", 1)
+		for range 3 {
+			s.ok(s.offer("gone", size, size))
+		}
+		s.names("session/gone0")
+		if held := (3 + s.flood("gone", size, size)) * size; held < share-size || held > share+size {
+			t.Errorf("refused at %d bytes, want about %d", held, share)
+		}
+		s.restart()
+		s.fails(s.offer("gone", size, size), core.ErrCopyRefused)
+		s.servesBystanders()
+
+		c := s.as(s.subscriber)
+		_, err := c.Receive(t.Context(), "session/gone0", core.ReceiveOptions{Max: 1, Owner: c.NewOwner()}, nil)
+		s.ok(err)
+		s.ok(s.offer("gone", size, size))
+	}, func(o *core.Options) { o.OfflineBytes = share })
 }
 
 func TestSessionsAbandonedOneAfterAnotherLeaveSpace(t *testing.T) {

@@ -15,13 +15,16 @@ func (n *Node) offlineBacklogs() []budget.Subscription {
 	if t == nil {
 		return nil
 	}
-	var enough int64
+	return t.engine.OfflineBacklogs()
+}
+
+// offlineBytes returns core.Options.OfflineBytes. A database does not tell its free space, so without storage.max_size,
+// the only hint of its size is the log that it must hold.
+func (n *Node) offlineBytes() int64 {
 	if c := &n.config; c.Cluster.DatabaseURL != "" && c.Storage.MaxSize == 0 {
-		// A database does not tell its free space, and may have little more than the log needs. It holds a backlog up to
-		// five times, so a sixteenth of the log's size takes a third of that.
-		enough = c.Cluster.LogSize / 16
+		return c.Cluster.LogSize / 2
 	}
-	return t.engine.OfflineBacklogs(enough)
+	return 0
 }
 
 func (n *Node) offlineBacklogWarnings() (all []string) {

@@ -19,7 +19,8 @@ type Space struct {
 	// there is no limit.
 	Measure func() (used, free int64)
 
-	users sync.Map // maps a user's name to a *SpaceUsage
+	users     sync.Map     // maps a user's name to a *SpaceUsage
+	overdrawn atomic.Int64 // the bytes that Overdraw has granted while the store was nearly full
 }
 
 // SpaceUsage is the size of the messages in one user's queues, in bytes.
@@ -59,6 +60,20 @@ func (s *Space) NearlyFull() bool {
 	}
 	used, free := s.Measure()
 	return free < (used+free)/8
+}
+
+// Overdraw reports whether a message that cannot be refused to anyone may exceed a used share. In a nearly full store,
+// such messages may take half of the rest, so that only a flood of them is turned away, and cannot fill the store.
+func (s *Space) Overdraw(bytes int64) bool {
+	if !s.NearlyFull() {
+		s.overdrawn.Store(0)
+		return true
+	}
+	if _, free := s.Measure(); s.overdrawn.Load()+bytes > free {
+		return false
+	}
+	s.overdrawn.Add(bytes)
+	return true
 }
 
 // Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.

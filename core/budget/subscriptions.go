@@ -17,6 +17,9 @@ import (
 // only the largest backlogs are refused more messages, so that an abandoned subscription does not stop the others.
 type Subscriptions struct {
 	Space Space // set by Init
+	// OfflineBytes, unless it is 0, is a second share. It protects a database, whose free space Space cannot measure.
+	// Beyond it, the largest backlogs are refused while their subscribers are offline.
+	OfflineBytes int64
 
 	sharedBodies func() int64
 	count        atomic.Int64 // len(byName)
@@ -25,8 +28,7 @@ type Subscriptions struct {
 	byName map[string]Subscription // only those that are not empty
 	usage  SpaceUsage              // the sum of byName
 
-	// These fields cache the result of limitLocked, and the sizes for which it was computed.
-	limit, limitHeld, limitFree int64
+	ranking, offlineRanking ranking // for the share of Space, and for OfflineBytes
 }
 
 // Subscription is the size of the messages of one subscription.
@@ -71,42 +73,70 @@ func (s *Subscriptions) Set(b Subscription) {
 	s.count.Store(int64(len(s.byName)))
 }
 
+// Scarce reports whether Check may refuse a message.
+func (s *Subscriptions) Scarce() bool {
+	return s.Space.Scarce() || s.OfflineBytes > 0 && s.Bytes() > s.OfflineBytes
+}
+
 // Check returns an error that wraps quota.ErrQuota if the named subscription has no space for size more bytes.
 func (s *Subscriptions) Check(name string, size int64, online bool) error {
-	if !s.Space.Scarce() {
+	if !s.Scarce() {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	own := s.byName[name].Bytes
+	wanted := own + max(size-minShare, 0) // an empty subscription can always take a small message
 	held := s.usage.Bytes(s.sharedBodies())
+	payer := Payer{Queue: name}
+
+	if !online && s.OfflineBytes > 0 && held > s.OfflineBytes {
+		s.rankLocked(&s.offlineRanking, held, s.OfflineBytes)
+		if wanted > s.offlineRanking.cutoff {
+			return fmt.Errorf("%w: subscriptions have used their share of the database, and %v is one of the largest; "+
+				"storage.max_size can allow more", quota.ErrQuota, payer)
+		}
+	}
+
 	charged := held
 	if online {
 		charged /= 2 // a subscriber that is working off a backlog must outlast the offline ones
 	}
-	payer := Payer{Queue: name}
 	if s.Space.Check(payer, max(own, charged)+size) == nil {
 		return nil
 	}
-	if own+max(size-minShare, 0) <= s.limitLocked(held) { // an empty subscription can always take a small message
+	// If all backlogs were at the cutoff, they would take half as much as is still free. The free space thus shrinks only
+	// slowly as more subscriptions are abandoned.
+	_, free := s.Space.Measure()
+	s.rankLocked(&s.ranking, held, free/2)
+	if wanted <= s.ranking.cutoff {
 		return nil
+	}
+	if own+size <= min(s.ranking.largest/4*3, free/8) && !s.Space.NearlyFull() {
+		return nil // the share was used by much larger backlogs
 	}
 	return fmt.Errorf("%w: subscriptions have used their share of the disk or of storage.max_size, "+
 		"and %v is one of the largest", quota.ErrQuota, payer)
 }
 
-// limitLocked returns the size above which a backlog is one of the largest. If all backlogs were cut to that size, they
-// would take half as much as is still free. The free space thus shrinks only slowly as more subscriptions are abandoned.
-func (s *Subscriptions) limitLocked(held int64) int64 {
-	_, free := s.Space.Measure()
-	tolerance := max(free/64, minShare) // computing the limit visits every backlog
-	drift := max(held-s.limitHeld, s.limitHeld-held, free-s.limitFree, s.limitFree-free)
-	if s.limit == 0 || drift > tolerance {
-		s.limit = max(cutoff(s.listLocked(), free/2), 1)
-		s.limitHeld = held
-		s.limitFree = free
+// A ranking tells the largest backlogs from the others.
+type ranking struct {
+	cutoff, largest int64
+	held, room      int64 // the sizes for which it was computed
+}
+
+// rankLocked updates r, unless little has changed. Its cutoff is the size at which all backlogs would fit in room.
+func (s *Subscriptions) rankLocked(r *ranking, held, room int64) {
+	tolerance := max(room/32, minShare) // a new ranking visits every backlog
+	drift := max(held-r.held, r.held-held, room-r.room, r.room-room)
+	if r.cutoff > 0 && drift <= tolerance {
+		return
 	}
-	return s.limit
+	backlogs := s.listLocked()
+	*r = ranking{cutoff: max(cutoff(backlogs, room), 1), held: held, room: room}
+	for _, b := range backlogs {
+		r.largest = max(r.largest, b.Bytes)
+	}
 }
 
 // cutoff returns the size to which the backlogs must be cut so that they are charged at most room. It sorts them.
@@ -159,5 +189,5 @@ func (s *Subscriptions) Notable(bytes int64) bool {
 		return false
 	}
 	_, free := s.Space.Measure()
-	return bytes > free/8
+	return bytes > free/8 || s.OfflineBytes > 0 && bytes > s.OfflineBytes/8
 }

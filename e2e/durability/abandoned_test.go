@@ -22,6 +22,10 @@ func TestAbandonedSubscriptionStopsOnlyItsTopic(t *testing.T) {
 		"postgres": func(t *testing.T) []string {
 			return []string{"--data", t.TempDir(), "--set", maxSize, "--cluster-database-url", postgrestest.Start(t).URL()}
 		},
+		"postgres without max_size": func(t *testing.T) []string {
+			url := postgrestest.Start(t).URL()
+			return []string{"--data", t.TempDir(), "--set", "cluster.log_size=80MiB", "--cluster-database-url", url}
+		},
 		"mysql": func(t *testing.T) []string {
 			return []string{"--data", t.TempDir(), "--set", maxSize, "--cluster-database-url", mysqltest.Start(t).URL()}
 		},
@@ -158,7 +162,12 @@ func TestAbandonedFleetStopsOnlyItsTopic(t *testing.T) {
 						t.Fatalf("publish to another topic: %v\n%s", err, n.Log)
 					}
 				}
-				if status := harness.CLI(t, n, "status"); !strings.Contains(status, "broker queue rm mqtt/device") {
+				var status string
+				named := func() (bool, error) { // the broker keeps the result of its search for a second
+					status = harness.CLI(t, n, "status")
+					return strings.Contains(status, "broker queue rm mqtt/device"), nil
+				}
+				if harness.Eventually(diskReclaimTimeout, named) != nil {
 					t.Errorf("broker status names no session:\n%s", status)
 				}
 				n.Stop()
