@@ -52,6 +52,7 @@ type guardFS struct {
 
 	tracker   syncTracker
 	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
+	zeroPages [2 * pageBytes]byte       // for clearOldData
 	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
 	reads     inflight.Set
 	logSyncs  atomic.Uint64
@@ -271,6 +272,7 @@ type guardedFile struct {
 	offset   int64
 	size     int64 // size of a WAL file, including the zeros appended by f.extend
 	recycled int64 // initial size of an old WAL file that Pebble is reusing
+	cleared  int64 // end of the zeros that f.clearOldData has written
 	durable  int64 // offset at the latest fsync
 	deferred bool  // Pebble has asked for an fsync that has not happened
 }
@@ -291,10 +293,31 @@ func (f *guardedFile) extend(n int) {
 	}
 }
 
+// pageBytes is the unit in which the operating system usually writes a file to disk.
+const pageBytes = 4 << 10
+
+// clearOldData overwrites with zeros what would follow the next n bytes in a reused WAL file.
+//
+// The old data there can be the middle of a message body. After a crash, replay would take a valid chunk in that body for
+// the next record. The zeros cover two headers, because a scan also looks behind an unreadable one. They continue to the
+// end of the page, which the disk must write anyway.
+//
+// Errors are ignored, as in extend.
+func (f *guardedFile) clearOldData(n int) {
+	end := f.offset + int64(n)
+	needed := min(end+2*walHeaderBytes, f.recycled)
+	if needed <= max(end, f.cleared) {
+		return
+	}
+	f.cleared = min((needed+pageBytes-1)/pageBytes*pageBytes, f.recycled)
+	_, _ = f.File.WriteAt(f.guard.zeroPages[:f.cleared-end], end)
+}
+
 // Write implements vfs.File.
 func (f *guardedFile) Write(p []byte) (int, error) {
 	if f.kind == fileLog {
 		f.extend(len(p))
+		f.clearOldData(len(p))
 	}
 	if f.deferred {
 		// Pebble believes that more is durable. After a power failure, that claim would make a lost write look like damage.

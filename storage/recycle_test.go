@@ -1,0 +1,63 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// chunkForQueue9 returns a WAL chunk that adds a message to queue 9. It has the oldest format, which needs no WAL number.
+func chunkForQueue9(t *testing.T) []byte {
+	var batch pebble.Batch
+	noError(t, Encode(changeOf(put(ref(9, 1), []byte("forged"))), &batch))
+	binary.LittleEndian.PutUint64(batch.Repr(), 1000) // Pebble's sequence number
+	var chunk bytes.Buffer
+	w := record.NewWriter(&chunk)
+	_, err := w.WriteRecord(batch.Repr())
+	noError(t, err)
+	noError(t, w.Close())
+	return chunk.Bytes()
+}
+
+func TestReplayTakesNoOldBodyInAReusedWALForARecord(t *testing.T) {
+	forged := chunkForQueue9(t)
+	fs := vfs.NewCrashableMem()
+	d := openForTest(t, Options{FS: fs})
+	currentWAL := func() syncedLength { return d.guard.tracker.snapshot()[1] }
+	for range 3 {
+		mustCommit(t, d, put(ref(1, 1), bytes.Repeat(forged, 20000/len(forged))))
+		noError(t, d.pebble.Flush())
+	}
+	const size = 200
+	mustCommit(t, d, put(ref(2, 1), make([]byte, size)))
+	first := currentWAL()
+	if first.recycled == 0 {
+		t.Fatal("Pebble has not reused a WAL file")
+	}
+
+	// Make the log end exactly where a forged chunk starts.
+	wal, err := readWholeFile(fs, fmt.Sprintf("data/%06d.log", first.num))
+	noError(t, err)
+	const skip = 10000
+	target := int64(skip + bytes.Index(wal[skip:], forged))
+	overhead := first.length - size
+	mustCommit(t, d, put(ref(2, 2), make([]byte, target-first.length-overhead)))
+	if end := currentWAL().length; end != target || target < skip {
+		t.Fatalf("the log ends at %d, want a forged chunk's offset, %d", end, target)
+	}
+
+	crashed := fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(0, 0))})
+	d2 := openForTest(t, Options{FS: crashed})
+	if got := seqs(t, d2, 9); len(got) > 0 {
+		t.Errorf("queue 9 has the messages %v, which were never committed", got)
+	}
+	if got := seqs(t, d2, 2); len(got) != 2 {
+		t.Errorf("queue 2 has the messages %v, want 1 and 2", got)
+	}
+}
