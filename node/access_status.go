@@ -85,7 +85,11 @@ func (a *accessState) emptyCheckText(check definitions.ClientCheck) string {
 	case c.Clustered():
 		return text
 	case a.node.definitions.HasFile(check.Kind):
-		return text + ", or restart without " + settingOf(check.Kind)
+		text += ", or restart without " + settingOf(check.Kind)
+		if c.Storage.InMemory {
+			return text
+		}
+		return text + " and see 'broker store disable-check --help'"
 	case c.Storage.InMemory:
 		return text
 	}

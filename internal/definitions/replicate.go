@@ -285,10 +285,10 @@ func (s *Store) SyncIfNew(ctx context.Context) (err error) {
 }
 
 // Sync exchanges records with the writer. When it succeeds, this node has every write that was confirmed before the call,
-// and the writer has every record of this node. A standalone broker deletes the records that its files have replaced.
+// and the writer has every record of this node. A standalone broker updates its records after its files have changed.
 func (s *Store) Sync(ctx context.Context) error {
 	if !s.clustered {
-		return s.asWriter(ctx, s.removeShadowed)
+		return s.asWriter(ctx, s.followFiles)
 	}
 	if s.isWriter() {
 		return s.asWriter(ctx, func() error { return nil }) // waits for Open

@@ -11,7 +11,7 @@ import (
 const kindConfigured Kind = "configured"
 
 // dropFileRecords deletes the entries of a cluster's files from a store that was restored standalone, and returns the other
-// records. It warns about each kind of definition that came from files before, and no longer does.
+// records. It calls replaceOmitted for each kind of definition that came from files before, and no longer does.
 func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
 	edits := map[string][]byte{}
 	before := map[Kind]string{}
@@ -33,12 +33,11 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 		if mark.Source.File != "" && (!marked[kind] || before[kind] != mark.Source.File) {
 			edits[mark.storedName()] = Encode(mark)
 		} else if mark.Source.File == "" && before[kind] != "" {
-			message := "access rules that came from a file are no longer configured, and do not apply"
-			if kind == KindQuota || kind == KindPolicy {
-				message = "settings that came from a file are no longer configured, and do not apply"
-			}
-			s.opts.Logger.Warn(message, "kind", kind, "file", before[kind])
 			edits[mark.storedName()] = nil
+			for _, r := range s.replaceOmitted(kind, before[kind], stored) {
+				edits[r.storedName()] = r.encoded
+				kept = append(kept, r)
+			}
 		}
 	}
 	if len(edits) == 0 {
@@ -47,25 +46,33 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 	return kept, storage.Write(edits)
 }
 
-// path returns a file that has entries of a kind, or "".
+// path names a file that configures a kind, or returns "".
 func (f fileEntries) path(kind Kind) string {
+	if kind.needsFile() && f[kind] != nil && len(f[kind]) == 0 {
+		return "a file without entries" // it turns the check on too
+	}
 	if len(f[kind]) == 0 {
 		return ""
 	}
 	return f[kind][slices.Min(slices.Collect(maps.Keys(f[kind])))].Source.File
 }
 
+// followFiles updates the records of a standalone broker after its files have been read.
+func (s *Store) followFiles() error {
+	if err := s.removeShadowed(); err != nil {
+		return err
+	}
+	return s.rememberPolicies()
+}
+
 // removeShadowed removes the entries from the API that a standalone broker's files have replaced. They would otherwise
 // return when the file drops them.
 func (s *Store) removeShadowed() error {
 	var batch []*record
-	version, now := s.nextVersion()
 	for _, entries := range s.ownFiles() {
 		for _, e := range entries {
 			if r := s.record(e.Key); r.exists() {
-				r = &record{Entry: Entry{Key: e.Key, Source: e.Source, Version: version, Time: now}}
-				r.setEncoded(Encode(r))
-				batch = append(batch, r)
+				batch = append(batch, s.newRecord(Entry{Key: e.Key, Source: e.Source}))
 			}
 		}
 	}
@@ -91,8 +98,8 @@ func PlanDisableCheck(storage Storage, kind Kind) (disable func() error, err err
 	for _, r := range stored {
 		switch {
 		case r.Key == Key{kindConfigured, string(kind)}:
-			return nil, fmt.Errorf("the check had entries from %s at the last start; "+
-				"first start the broker once without them", r.Source.File)
+			return nil, fmt.Errorf("%s turned the check on at the last start; "+
+				"first start the broker once without that setting", r.Source.File)
 		case kind == KindUser && r.Kind == KindRole && IsFirstAdmin(r.Name) && !r.exists():
 			deletions[r.storedName()] = nil // it came with the first credential, and would keep the admin API locked
 		case r.Kind != kind:

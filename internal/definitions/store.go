@@ -148,7 +148,7 @@ func (s *Store) startWriting(ctx context.Context) error {
 	if s.clustered {
 		err = s.seed(ctx)
 	} else {
-		err = s.removeShadowed()
+		err = s.followFiles()
 	}
 	if err != nil {
 		return err

@@ -70,7 +70,7 @@ func TestStandaloneFilesAreAuthoritative(t *testing.T) {
 	if got := valueOf(s, ann); got != "" {
 		t.Fatalf("after a removal on a full disk, the user is %q", got)
 	}
-	if s = start(nil); s.Enforced(KindPermission) || s.Count(KindUser) > 0 || !strings.Contains(log.String(), "kind=permission file=/etc/file") {
+	if s = start(nil); s.Count(KindPermission) > 0 || s.Count(KindUser) > 0 || !strings.Contains(log.String(), "kind=permission file=/etc/file") {
 		t.Errorf("dropping the settings must remove their entries, with a warning; log: %s", &log)
 	}
 }
