@@ -13,6 +13,8 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
+
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // maxFileBytes is the size limit of a configuration file.
@@ -30,7 +32,7 @@ func (b *builder) file(path string) {
 	info, err := os.Stat(path)
 	var data []byte
 	if err == nil {
-		data, err = ReadFile(path, maxFileBytes)
+		data, err = textfile.Read(path, maxFileBytes)
 	}
 	if err != nil {
 		b.fail("configuration: %w", err)

@@ -3,9 +3,7 @@ package configs
 import (
 	"errors"
 	"fmt"
-	"io"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 )
@@ -277,21 +275,6 @@ func isServiceLink(name string, vars map[string]string) bool {
 // maxSecretBytes limits the size of a secret file. It also applies to any file that is named by an environment variable
 // ending in _FILE.
 const maxSecretBytes = 64 << 10
-
-// ReadFile reads the file at path and fails if it is larger than the given limit in bytes.
-func ReadFile(path string, limit int64) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = f.Close() }() // a close error is harmless for a read-only file
-	// Limit the read instead of checking the file size, because devices and pipes report no size.
-	data, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err == nil && int64(len(data)) > limit {
-		return nil, fmt.Errorf("%s: larger than %d bytes", path, limit)
-	}
-	return data, err
-}
 
 // setFromFile sets f to the contents of the file at path. The caller took the path from the setting's _FILE variable,
 // such as BROKER_STORAGE_SYNC_FILE.

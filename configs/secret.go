@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"runtime"
 	"strings"
+
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // hidden is printed in place of a secret.
@@ -139,7 +141,7 @@ func mayHoldSecret(source string, fields []Field) bool {
 
 // readSecret returns the contents of a file without trailing newlines.
 func readSecret(path string) (string, error) {
-	data, err := ReadFile(path, maxSecretBytes)
+	data, err := textfile.Read(path, maxSecretBytes)
 	return strings.TrimRight(string(data), "\r\n"), err
 }
 

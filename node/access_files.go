@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
@@ -149,7 +150,7 @@ func readPermissions(c configs.Config) ([]definitions.Entry, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("acl_file: %s is not a file", path)
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path, textfile.MaxBytes)
 	if err == nil {
 		err = c.CheckACL(text)
 	}

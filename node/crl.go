@@ -7,11 +7,11 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -42,7 +42,7 @@ func (l revocationList) current(now time.Time) bool { return !now.Before(l.from)
 // readRevocationLists reads a PEM file with one or more lists. One of the CAs must have signed each.
 func readRevocationLists(path string, cas []*x509.Certificate) (revocationLists, error) {
 	r := revocationLists{byCA: map[caID][]revocationList{}, revokedCAs: map[caID]bool{}}
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadPEM(path)
 	if err != nil {
 		return r, err
 	}

@@ -6,13 +6,13 @@ import (
 	"crypto/x509"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -129,14 +129,14 @@ func openCertificates(c configs.TLS, auth configs.ClientAuth) (*certificates, er
 
 // reload reads the certificate, key, client CA and CRL files. On error, all previous ones stay in use.
 func (cs *certificates) reload() error {
-	pair, err := tls.LoadX509KeyPair(cs.files.CertFile, cs.files.KeyFile)
+	pair, err := textfile.ReadKeyPair(cs.files.CertFile, cs.files.KeyFile)
 	if err != nil {
 		return fmt.Errorf("certificate %s with key %s: %w", cs.files.CertFile, cs.files.KeyFile, err)
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
 	var cas []*x509.Certificate
 	if name := cs.files.ClientCAFile; name != "" {
-		pem, err := os.ReadFile(name)
+		pem, err := textfile.ReadPEM(name)
 		if err != nil {
 			return fmt.Errorf("client_ca_file: %w", err)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
@@ -143,7 +144,7 @@ func testACLFile(
 			return d, fmt.Errorf("no ACL file is configured in %s", config)
 		}
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path, textfile.MaxBytes)
 	if err != nil {
 		return d, err
 	}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -10,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -98,7 +98,7 @@ func storageText(cfg configs.Config) string {
 // certifiedHost returns the name under which other machines most likely reach the TLS listeners. Clients accept only
 // the names in the certificate, so it returns 127.0.0.1 if that has no other.
 func certifiedHost(cfg configs.Config) string {
-	pair, err := tls.LoadX509KeyPair(cfg.TLS.CertFile, cfg.TLS.KeyFile)
+	pair, err := textfile.ReadKeyPair(cfg.TLS.CertFile, cfg.TLS.KeyFile)
 	if err != nil || pair.Leaf == nil {
 		return "127.0.0.1"
 	}

@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -19,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/internal/atomicfile"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 func newCertCommand(std streams) *cobra.Command {
@@ -77,7 +77,7 @@ func newCertRenewCommand(std streams) *cobra.Command {
 // renewCertificates returns, by path, the successors of the certificates that the CA has issued in dir and its
 // subdirectories. They keep their keys, so that a renewal replaces a single file per node, which is not secret.
 func renewCertificates(dir, caKeyPath string, extraHosts []string) (map[string]*x509.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, caFile), caKeyPath)
+	pair, err := textfile.ReadKeyPair(filepath.Join(dir, caFile), caKeyPath)
 	if err != nil {
 		return nil, fmt.Errorf("load the CA: %w; name the directory that you gave to 'broker init', or use --ca-key",
 			err)
@@ -118,7 +118,7 @@ func renewCertificates(dir, caKeyPath string, extraHosts []string) (map[string]*
 }
 
 func readCertificate(path string) (*x509.Certificate, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadPEM(path)
 	if err != nil {
 		return nil, err
 	}

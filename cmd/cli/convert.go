@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/frontends/bridge"
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/node"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
@@ -162,7 +163,7 @@ func (a *activeMQConversion) convert(file string) (*activemq.Result, error) {
 		options.Properties[name] = value
 	}
 	if a.clientCA != "" {
-		pem, err := os.ReadFile(a.clientCA)
+		pem, err := textfile.ReadPEM(a.clientCA)
 		if err != nil {
 			return nil, err
 		}

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,8 +11,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/localtoken"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // These environment variables hold secrets. No flag accepts the secrets directly, because other users of the machine
@@ -122,27 +121,25 @@ func readCredential(path, variable string) (string, error) {
 	if path == "" {
 		return os.Getenv(variable), nil
 	}
-	b, err := configs.ReadFile(path, maxSecretBytes)
+	b, err := textfile.Read(path, maxSecretBytes)
 	return strings.TrimRight(string(b), "\r\n"), err
 }
 
 func (c credentials) tlsConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if c.cert != "" || c.key != "" {
-		pair, err := tls.LoadX509KeyPair(c.cert, cmp.Or(c.key, c.cert))
+		pair, err := textfile.ReadKeyPair(c.cert, cmp.Or(c.key, c.cert))
 		if err != nil {
 			return nil, fmt.Errorf("--cert and --key: %w", err)
 		}
 		config.Certificates = []tls.Certificate{pair}
 	}
 	if c.ca != "" {
-		pem, err := os.ReadFile(c.ca)
+		pool, err := textfile.ReadCertPool(c.ca)
 		if err != nil {
 			return nil, fmt.Errorf("--ca: %w", err)
 		}
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("--ca: no certificates found in %s", c.ca)
-		}
+		config.RootCAs = pool
 	}
 	return config, nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/url"
 	"os"
 	"slices"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // maxEditAttempts limits how often editDefinition starts again.
@@ -80,9 +80,9 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		var file jsonText
 		if args[0] == "-" {
-			file, err = io.ReadAll(std.in)
+			file, err = textfile.ReadAll(std.in, textfile.MaxBytes)
 		} else {
-			file, err = os.ReadFile(args[0])
+			file, err = textfile.Read(args[0], textfile.MaxBytes)
 		}
 		if err != nil {
 			return fail(exitUsage, err)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/leasemq/broker/internal/atomicfile"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -190,7 +191,7 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 }
 
 func (f *usersFile) list(std streams, out *output) error {
-	text, err := os.ReadFile(f.path)
+	text, err := textfile.Read(f.path, textfile.MaxBytes)
 	if err != nil {
 		return fail(exitUsage, err)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq/internal/hocon"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // ElasticMQ's defaults.
@@ -53,7 +54,7 @@ func (m *importer) run(environ []string) error {
 	if m.out.Config.Section("sqs") == nil {
 		return errors.New("import: an ElasticMQ configuration requires the sqs plugin")
 	}
-	data, err := configs.ReadFile(m.path, hocon.MaxTextBytes)
+	data, err := textfile.Read(m.path, hocon.MaxTextBytes)
 	if err != nil {
 		return fmt.Errorf("import: %w", err)
 	}
@@ -157,7 +158,7 @@ func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(inc.Pos.File), path)
 	}
-	data, err := configs.ReadFile(path, hocon.MaxTextBytes)
+	data, err := textfile.Read(path, hocon.MaxTextBytes)
 	if errors.Is(err, os.ErrNotExist) && !inc.Required {
 		m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include: file %s does not exist", inc.Pos, path))
 		return nil, "", nil

@@ -2,16 +2,16 @@ package main
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // options holds the settings that all drivers share. The flag help describes them. Exported fields are
@@ -206,10 +206,9 @@ func (o *options) validate() error {
 	}
 	if o.caFile != "" {
 		o.TLS = true
-		o.tlsConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		pem, err := os.ReadFile(o.caFile)
+		pool, err := textfile.ReadCertPool(o.caFile)
 		require(err == nil, "read --tls-ca: %w", err)
-		require(err != nil || o.tlsConfig.RootCAs.AppendCertsFromPEM(pem), "no PEM certificate in %s", o.caFile)
+		o.tlsConfig = &tls.Config{RootCAs: pool}
 	}
 	return errors.Join(errs...)
 }

@@ -3,7 +3,6 @@ package bridge
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/url"
@@ -16,12 +15,12 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/bridge/internal/driver"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 const (
 	defaultWindow = 100
 	placeholder   = driver.Placeholder
-	maxFileBytes  = 1 << 20 // of a certificate or key file
 )
 
 // Config is the bridge section of the configuration.
@@ -248,13 +247,14 @@ func (k *checker) pair(key string, l, other *Link, protocol string) {
 func (r *Remote) tlsConfig() (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	if r.CAFile != "" {
-		pem, err := configs.ReadFile(r.CAFile, maxFileBytes)
-		if c.RootCAs = x509.NewCertPool(); err != nil || !c.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("ca_file: %w", cmp.Or(err, fmt.Errorf("%s has no PEM certificate", r.CAFile)))
+		pool, err := textfile.ReadCertPool(r.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("ca_file: %w", err)
 		}
+		c.RootCAs = pool
 	}
 	if r.CertFile != "" {
-		cert, err := tls.LoadX509KeyPair(r.CertFile, r.KeyFile)
+		cert, err := textfile.ReadKeyPair(r.CertFile, r.KeyFile)
 		if err != nil {
 			return nil, fmt.Errorf("cert_file: %w", err)
 		}

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/http"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/internal/loglimit"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
@@ -77,13 +77,9 @@ func (p *Plugin) loadRoots() (*x509.CertPool, error) {
 	if p.config.CAFile == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(p.config.CAFile)
+	pool, err := textfile.ReadCertPool(p.config.CAFile)
 	if err != nil {
 		return nil, fmt.Errorf("sns.ca_file: %w", err)
-	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("sns.ca_file: %s contains no PEM certificate", p.config.CAFile)
 	}
 	return pool, nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 const (
@@ -124,7 +124,7 @@ func (s *server) initStatus() initStatus {
 	if s.config.InitLog == "" {
 		return parseInitLog("BOOT\nSTART\nREADY\n")
 	}
-	log, err := configs.ReadFile(s.config.InitLog, maxInitLogBytes)
+	log, err := textfile.Read(s.config.InitLog, maxInitLogBytes)
 	if err != nil {
 		s.host.Logger.Warn("cannot read sqs.init_log", "error", err)
 	}

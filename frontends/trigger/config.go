@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 const (
@@ -21,7 +22,6 @@ const (
 
 	defaultBatchSize = 10               // as on AWS
 	defaultTimeout   = 15 * time.Minute // the longest that a Lambda function can run
-	maxPEMBytes      = 1 << 20
 )
 
 // lambdaPath matches the path of Lambda's Invoke API, also behind a proxy's prefix. That API reports a function's failure
@@ -107,7 +107,7 @@ func (c *Config) definitions() (all []definition, err error) {
 	for i, t := range c.Triggers {
 		d := definition{Trigger: t}
 		if t.CAFile != "" {
-			pem, err := configs.ReadFile(t.CAFile, maxPEMBytes)
+			pem, err := textfile.ReadPEM(t.CAFile)
 			if err == nil && !x509.NewCertPool().AppendCertsFromPEM(pem) {
 				err = fmt.Errorf("%s contains no PEM certificate", t.CAFile)
 			}

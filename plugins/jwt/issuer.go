@@ -11,7 +11,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"os"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"golang.org/x/time/rate"
 
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -160,7 +160,7 @@ func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
 	if c.JWKSFile != "" {
 		setting = "jwt.jwks_file"
 		source = c.JWKSFile
-		read = os.ReadFile
+		read = func(path string) ([]byte, error) { return textfile.Read(path, textfile.MaxBytes) }
 	}
 	text, err := read(source)
 	if err == nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
@@ -17,12 +16,12 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 const (
 	defaultEndpoint = "http://localhost:4318"
 	defaultTimeout  = 10 * time.Second
-	maxPEMBytes     = 4 << 20
 )
 
 // Config holds the plugin's settings. A setting that is not set falls back to the standard OTEL_* environment variable.
@@ -112,18 +111,16 @@ func exportTimeout() (time.Duration, error) {
 func (c *Config) tlsConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if file := cmp.Or(c.CAFile, exporterEnv("CERTIFICATE")); file != "" {
-		pem, err := configs.ReadFile(file, maxPEMBytes)
+		pool, err := textfile.ReadCertPool(file)
 		if err != nil {
 			return nil, fmt.Errorf("otel.ca_file: %w", err)
 		}
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("otel.ca_file: %s contains no PEM certificate", file)
-		}
+		config.RootCAs = pool
 	}
 	cert := cmp.Or(c.CertFile, exporterEnv("CLIENT_CERTIFICATE"))
 	key := cmp.Or(c.KeyFile, exporterEnv("CLIENT_KEY"))
 	if cert != "" || key != "" {
-		pair, err := tls.LoadX509KeyPair(cert, key)
+		pair, err := textfile.ReadKeyPair(cert, key)
 		if err != nil {
 			return nil, fmt.Errorf("otel.cert_file and otel.key_file: %w", err)
 		}

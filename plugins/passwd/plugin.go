@@ -1,6 +1,7 @@
 package passwd
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -193,12 +195,11 @@ func readFile(path string) (*passwordFile, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("users_file: %s is not a file", path)
 	}
-	f, err := os.Open(path)
+	text, err := textfile.Read(path, textfile.MaxBytes)
 	if err != nil {
 		return nil, fmt.Errorf("users_file: %w", err)
 	}
-	defer f.Close()
-	users, err := parseFile(f)
+	users, err := parseFile(bytes.NewReader(text))
 	if err != nil {
 		return nil, fmt.Errorf("users_file: %s: %w", path, err)
 	}

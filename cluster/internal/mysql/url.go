@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/leasemq/broker/cluster/internal/sqllog"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // Address implements sqllog.Driver. The URL has the form mysql://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?PARAMETERS.
@@ -116,13 +116,14 @@ func tlsConfig(host string, params url.Values) (*tls.Config, error) {
 			"REQUIRED without ssl-ca, or DISABLED without certificates")
 	}
 	if hasCA {
-		config.RootCAs = x509.NewCertPool()
-		if pem, err := os.ReadFile(params.Get("ssl-ca")); err != nil || !config.RootCAs.AppendCertsFromPEM(pem) {
+		pool, err := textfile.ReadCertPool(params.Get("ssl-ca"))
+		if err != nil {
 			return nil, errors.New("ssl-ca must name a readable file of PEM certificates")
 		}
+		config.RootCAs = pool
 	}
 	if hasCert {
-		cert, err := tls.LoadX509KeyPair(params.Get("ssl-cert"), params.Get("ssl-key"))
+		cert, err := textfile.ReadKeyPair(params.Get("ssl-cert"), params.Get("ssl-key"))
 		if err != nil {
 			return nil, errors.New("ssl-cert and ssl-key must name readable PEM files of a certificate and its key")
 		}

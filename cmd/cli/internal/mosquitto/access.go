@@ -1,12 +1,12 @@
 package mosquitto
 
 import (
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // convertAccess sets the password and ACL files, which all listeners share.
@@ -31,7 +31,7 @@ func (c *converter) convertAccess(open []*listener) {
 		}
 	}
 	if acl.present() {
-		text, _ := os.ReadFile(acl.value) // setFile has reported the error
+		text, _ := textfile.Read(acl.value, textfile.MaxBytes) // the node reports the error
 		checker.check(&c.findings, string(text))
 		c.out.Config.RestrictACL(checker.checkReloaded)
 	}

@@ -16,12 +16,13 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // Recognize reports whether the file at path is Mosquitto's. It goes by the first directive, and by the file's name if that
 // directive is missing or unknown.
 func Recognize(path string) bool {
-	text, _ := configs.ReadFile(path, maxFileBytes) // the importer reports the error
+	text, _ := textfile.Read(path, maxFileBytes) // the importer reports the error
 	if all := parse(path, string(text)); len(all) > 0 {
 		assignment := strings.IndexAny(all[0].value, "=:{") == 0 // as in ElasticMQ's files
 		if _, known := lookUp(all[0].name); known && !assignment {

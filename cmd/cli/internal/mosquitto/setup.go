@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
-	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // maxFileBytes limits a configuration file. Mosquitto's commented example has 40 KiB.
@@ -88,7 +88,7 @@ func readSetup(path string, f *findings) (*setup, error) {
 }
 
 func (r *setupReader) readFile(path string, isMain bool) error {
-	text, err := configs.ReadFile(path, maxFileBytes)
+	text, err := textfile.Read(path, maxFileBytes)
 	if err != nil {
 		return err
 	}
