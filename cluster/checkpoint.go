@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -152,6 +153,11 @@ func (c *checkpointer) observeLocked(info LogInfo) (overdue, allowance uint64) {
 func (c *checkpointer) trimLimit() uint64 {
 	c.lease.mu.Lock()
 	defer c.lease.mu.Unlock()
+	if c.first > 1 && !c.holdsAllDataLocked() && !c.writing {
+		// A version without checkpoints has trimmed the log. Until the first checkpoint, the records are useful only to
+		// the brokers in the trim set.
+		return math.MaxUint64
+	}
 	return c.seq
 }
 

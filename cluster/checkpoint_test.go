@@ -212,6 +212,33 @@ func TestAbsentBrokerDoesNotHoldBackALogWithCheckpoints(t *testing.T) {
 	})
 }
 
+// A version without checkpoints has trimmed the log, and the first checkpoint keeps failing.
+func TestLogWithoutAllDataIsStillTrimmed(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, w *testCluster) {
+		l, old := w.nextPrimary()
+		submitMiB(t, l, 1)
+		var source checkpointSource
+		source.failing.Store(true)
+		w.tune = source.tune
+		w.add(1)
+		time.Sleep(5 * testLease)
+		if err := old.member.Handover(t.Context(), "n1"); err != nil {
+			t.Fatal(err)
+		}
+		l, n := w.nextPrimary()
+		for range 20 {
+			submitMiB(t, l, 1)
+			time.Sleep(3 * testLease)
+		}
+		if s := n.member.CheckpointStatus(); !s.Known || s.HoldsAllData || w.full.Load() {
+			t.Fatalf("the status is %+v and full is %v", s, w.full.Load())
+		}
+		source.failing.Store(false)
+		time.Sleep(5 * testLease)
+		requireCheckpoint(t, n.conn)
+	})
+}
+
 func TestReadCheckpointSkipsAnUnfinishedOne(t *testing.T) {
 	const first, last = "\x01", "\x02"
 	for name, c := range map[string]struct {

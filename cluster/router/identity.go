@@ -368,9 +368,10 @@ func (id *identity) isOutsiderLocked(shard int) bool {
 
 // lacks reports whether the store lacks writes up to a stamp, and no operator has confirmed their loss.
 func (s *identityState) lacks(seen stamp) bool {
-	// Only a clock says that an unknown confirmation with a lower number was earlier.
+	// Only a clock says that an unknown confirmation with a lower number was earlier. A store without the list was
+	// confirmed by a version that kept none.
 	lower := seen.Confirmed < s.History.last().Confirmed
-	unordered := lower && seen.Confirmed > 0 && !slices.Contains(s.Overridden, seen.Confirmed)
+	unordered := lower && seen.Confirmed > 0 && s.Overridden != nil && !slices.Contains(s.Overridden, seen.Confirmed)
 	return unordered || !s.History.succeeds(seen)
 }
 

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -32,7 +35,19 @@ func (u User) Retire() User { return User{Name: retiredPrefix + u.Name, Listed: 
 // Retired reports whether u is a result of [User.Retire].
 func (u User) Retired() bool { return u.Listed && strings.HasPrefix(u.Name, retiredPrefix) }
 
-// flagListed is a flag of an encoded User.
+// UnmarshalJSONFrom also accepts the obsolete member from_key, which exported definitions may have.
+func (u *User) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	type fields User
+	var v struct {
+		fields
+		FromKey bool `json:"from_key"`
+	}
+	err := json.UnmarshalDecode(d, &v)
+	*u = User(v.fields)
+	return err
+}
+
+// flagListed is a flag of an encoded User. Do not reuse the value 2, which stored records may have set.
 const flagListed = 1
 
 // Append encodes a byte of flags, the length-prefixed name and client ID, the number of groups and the groups.

@@ -164,7 +164,9 @@ func FuzzParseHandle(f *testing.F) {
 	for _, r := range []Receipt{sampleReceipt(), {}, {Ref: change.Ref{Place: change.Place{Kind: 255}}}} {
 		h := string(key.AppendHandle(nil, r))
 		genuine[h] = r
-		f.Add(h + "\n")
+		genuine[urlSafe(h)] = r
+		f.Add(urlSafe(h))
+		f.Add(urlSafe(h) + "\n")
 		f.Add(h)
 		f.Add(string(other.AppendHandle(nil, r)))
 		f.Add(h[1:] + "A")

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
+	"strings"
 
 	"github.com/dchest/siphash"
 
@@ -87,11 +88,15 @@ func decodeHandle(s string, b *[shardedReceiptBytes + 2]byte) (signed int, shard
 	if len(s) > len(text) {
 		return 0, 0, false
 	}
+	encoding := base64.StdEncoding
+	if !strings.HasSuffix(s, "=") { // issued by an earlier build; in standard base64, both sizes need padding
+		encoding = base64.RawURLEncoding
+	}
 	// The last base64 character has unused bits, so several strings could decode to the same receipt. Strict decoding
 	// prevents that by requiring those bits to be zero.
-	n, err := base64.StdEncoding.Strict().Decode(b[:], text[:copy(text[:], s)])
+	n, err := encoding.Strict().Decode(b[:], text[:copy(text[:], s)])
 	switch {
-	case err != nil || len(s) != base64.StdEncoding.EncodedLen(n): // the decoder skips line breaks
+	case err != nil || len(s) != encoding.EncodedLen(n): // the decoder skips line breaks
 		return 0, 0, false
 	case n == receiptBytes && b[0] == receiptVersion:
 		return n - signatureBytes, 0, true

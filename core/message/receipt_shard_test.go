@@ -2,6 +2,7 @@ package message
 
 import (
 	"encoding/base64"
+	"strings"
 	"testing"
 )
 
@@ -24,7 +25,12 @@ func TestHandleSignatureCoversTheShard(t *testing.T) {
 	}
 }
 
-func TestHandlesAreStandardBase64(t *testing.T) {
+// urlSafe converts a handle to the form that earlier builds issued.
+func urlSafe(handle string) string {
+	return strings.NewReplacer("+", "-", "/", "_", "=", "").Replace(handle)
+}
+
+func TestHandlesAreStandardBase64AndOldOnesStayValid(t *testing.T) {
 	key := ReceiptKey{1, 2}
 	for i := range 1000 {
 		want := Receipt{Nonce: uint32(i), Shard: uint16(i % 2)}
@@ -32,8 +38,10 @@ func TestHandlesAreStandardBase64(t *testing.T) {
 		if _, err := base64.StdEncoding.DecodeString(handle); err != nil {
 			t.Fatalf("handle %s: %v", handle, err)
 		}
-		if got, err := key.ParseHandle(handle); err != nil || got != want {
-			t.Fatalf("%s parsed as %+v (error %v), want %+v", handle, got, err, want)
+		for _, text := range []string{handle, urlSafe(handle)} {
+			if got, err := key.ParseHandle(text); err != nil || got != want {
+				t.Fatalf("%s parsed as %+v (error %v), want %+v", text, got, err, want)
+			}
 		}
 	}
 }

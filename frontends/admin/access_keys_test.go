@@ -23,14 +23,14 @@ func TestAccessKeysBelongToUsers(t *testing.T) {
 	n.do(200, `GET access-keys`, `[]`)
 }
 
-func TestImportChecksTheFieldsOfUsers(t *testing.T) {
+func TestImportAcceptsObsoleteKeyFlags(t *testing.T) {
 	n := startBroker(t)
 	file := func(user string) string {
 		return `{"version":1,"queues":[{"name":"q"}],"bindings":[{"filter":"a","queue":"q","users":[` + user + `]}],
 			"plugins":{"sns":[{"name":"t","subscriptions":[
-				{"protocol":"sqs","endpoint":"q","user":` + user + `}]}]}}`
+				{"protocol":"sqs","endpoint":"q","user":` + user + `,"user_is_key":true}]}]}}`
 	}
 	n.do(400, "POST definitions "+file(`{"nmae":"old-key"}`), "nmae")
-	n.do(200, "POST definitions "+file(`{"name":"old-key"}`))
+	n.do(200, "POST definitions "+file(`{"name":"old-key","from_key":true}`))
 	n.do(200, "GET definitions", "old-key")
 }

@@ -64,11 +64,12 @@ type link struct {
 	preparing sync.Mutex // held while prepare checks a topic link's queue
 	bound     bool       // that queue is expected to be collecting messages
 
-	tracer   tracer
-	plugin   *Plugin
-	replies  *replies
-	excluded []match.Pattern            // of a pattern link
-	current  atomic.Pointer[connection] // nil while disconnected
+	hiddenPathSince int64 // see hiddenPathRecord
+	tracer          tracer
+	plugin          *Plugin
+	replies         *replies
+	excluded        []match.Pattern            // of a pattern link
+	current         atomic.Pointer[connection] // nil while disconnected
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
@@ -88,6 +89,7 @@ func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
+	l.hiddenPathSince = p.hiddenPathSince
 	l.plugin = p
 	l.excluded = config.excludedQueues()
 	l.replies = &replies{link: l, routes: map[routeKey]*route{}}
@@ -235,11 +237,36 @@ func (l *link) queueConfig(name string) settings.QueueConfig {
 	return cfg
 }
 
-// declare creates a missing queue as a frontend would.
+// replaceDefaultLimits gives a stored queue the size limits of from, except those that an operator has set on the queue.
+func replaceDefaultLimits(cfg, from *settings.QueueConfig) {
+	if !slices.Contains(cfg.Explicit, "max_messages") {
+		cfg.MaxMessages = from.MaxMessages
+	}
+	if !slices.Contains(cfg.Explicit, "max_size") {
+		cfg.MaxBytes = from.MaxBytes
+	}
+	if !slices.Contains(cfg.Explicit, "overflow") {
+		cfg.Overflow = from.Overflow
+	}
+	if cfg.Defaults != nil {
+		cfg.Defaults = new(*cfg.Defaults)
+		replaceDefaultLimits(cfg.Defaults, from)
+	}
+}
+
+// declare creates a missing queue as a frontend would. It also keeps a topic link's stored queue from dropping messages
+// because of a default that no longer applies.
 func (l *link) declare(ctx context.Context, name string, bindings ...core.Binding) error {
-	_, err := l.client.Queue(ctx, name)
+	cfg := l.queueConfig(name)
+	queue, err := l.client.Queue(ctx, name)
 	if errors.Is(err, core.ErrNoQueue) {
-		_, _, err = l.client.Declare(ctx, name, l.queueConfig(name), bindings...)
+		_, _, err = l.client.Declare(ctx, name, cfg, bindings...)
+	} else if old := queue.Config.Defaults; bindings != nil && old != nil &&
+		old.Overflow == settings.OverflowDropOldest && old.Overflow != cfg.Overflow {
+		_, err = l.client.Configure(ctx, name, func(stored *settings.QueueConfig) error {
+			replaceDefaultLimits(stored, &cfg)
+			return nil
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("local queue %q: %w", name, err)
@@ -469,7 +496,7 @@ func (l *link) extend(path string) (string, error) {
 
 // passes reports whether the rules against loops let a message cross an outgoing topic link.
 func (l *link) passes(m *core.Stored) bool {
-	_, err := l.extend(m.Path())
+	_, err := l.extend(l.pathOf(m))
 	return err == nil
 }
 

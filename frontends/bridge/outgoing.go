@@ -465,7 +465,7 @@ func (o *outbox) describe(m *driver.Outgoing) (err error) {
 		}
 	}
 	m.Key = m.BridgeKey()
-	if m.Path, err = o.extend(m.Stored.Path()); err != nil {
+	if m.Path, err = o.extend(o.pathOf(&m.Stored)); err != nil {
 		return err
 	}
 	return o.trace(m)

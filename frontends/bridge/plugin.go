@@ -20,6 +20,8 @@ import (
 type Plugin struct {
 	config Config
 	host   plugins.Host
+	// hiddenPathSince is set by Run; see hiddenPathRecord.
+	hiddenPathSince int64
 
 	sites sync.Map // by the name of a remote that has been reached: its bridge.site, or "" if it has none
 
@@ -69,6 +71,7 @@ func (p *Plugin) Prepare(ctx context.Context, b plugins.Broker) (err error) {
 	if p.host.Shard != core.HomeShard {
 		return nil
 	}
+	hiddenPathSince(ctx, b)
 	var others []*link
 	for i := range p.config.Remotes {
 		links := p.newLinks(b, &p.config.Remotes[i])
@@ -105,6 +108,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	if p.host.Shard != core.HomeShard { // that shard has the topics, and reaches every queue
 		return nil
 	}
+	p.hiddenPathSince = hiddenPathSince(ctx, b)
 	var all []*link
 	var running sync.WaitGroup
 	for i := range p.config.Remotes {

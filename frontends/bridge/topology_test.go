@@ -219,6 +219,23 @@ func TestTopicLinkNeitherFailsPublishesNorDropsMessages(t *testing.T) {
 	s.expect("bridge.b.l0", "old", "new")
 }
 
+func TestTopicLinkRemovesStoredDefaultLimits(t *testing.T) {
+	s := newSite(t, "a")
+	s.declare("bridge.b.l0", func(c *settings.QueueConfig) {
+		*c = settings.ImplicitQueueConfig("bridge.b.l0", true)
+		c.MaxMessages, c.MaxBytes = 1_000_000, 1<<30 // the defaults in older data
+		c.SaveDefaults()
+		c.SetExplicit("max_size")
+	})
+	s.connect(remoteAt("b", "amqp", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "events/#"}))
+	s.awaitBindings(1)
+	q, err := s.client.Queue(t.Context(), "bridge.b.l0")
+	check(t, err)
+	if c := q.Config; c.MaxMessages != 0 || c.Defaults.MaxMessages != 0 || c.MaxBytes != 1<<30 || c.Overflow != settings.OverflowReject {
+		t.Errorf("got %+v, want only the explicit max_size, with the overflow policy reject", c)
+	}
+}
+
 func TestIncomingPatternKeepsItsQueues(t *testing.T) {
 	if os.Getenv("LEASEMQ_CONFORMANCE") == "" {
 		t.Skip("requires LEASEMQ_CONFORMANCE=1")

@@ -9,12 +9,6 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// Release 0.1.0 stored these default limits with every persistent session and $share group.
-const (
-	obsoleteMaxMessages = 1_000_000
-	obsoleteMaxBytes    = 1 << 30
-)
-
 // sessionQueueConfig returns the default settings of a persistent session's queue. It has no limit. If someone gives it
 // one, it drops its oldest messages instead of blocking publishers.
 func sessionQueueConfig() settings.QueueConfig {
@@ -45,15 +39,19 @@ func (*Plugin) QueueDefaults(q *core.Queue) {
 	}
 }
 
-// removeObsoleteLimits removes the default limits of release 0.1.0 from c, and keeps those that someone has chosen.
+// removeObsoleteLimits removes the limits that an earlier version gave c by default, and keeps those that someone has chosen.
 func removeObsoleteLimits(c *settings.QueueConfig) {
-	if c.Defaults != nil && c.Defaults.MaxMessages == 0 {
-		return // stored with the current defaults
+	old := c.Defaults
+	if old == nil {
+		old = c // a session is stored without its defaults until someone changes a setting
 	}
-	if c.MaxMessages == obsoleteMaxMessages && !slices.Contains(c.Explicit, "max_messages") {
+	if c.MaxMessages == old.MaxMessages && !slices.Contains(c.Explicit, "max_messages") {
 		c.MaxMessages = 0
 	}
-	if c.MaxBytes == obsoleteMaxBytes && !slices.Contains(c.Explicit, "max_size") {
+	if c.MaxBytes == old.MaxBytes && !slices.Contains(c.Explicit, "max_size") {
 		c.MaxBytes = 0
+	}
+	if c.Retention == old.Retention && !slices.Contains(c.Explicit, "retention") {
+		c.Retention = 0
 	}
 }

@@ -17,7 +17,8 @@ func TestStoredQueuesKeepOnlyChosenLimits(t *testing.T) {
 	}{
 		"defaults":                {func(*settings.QueueConfig) {}, 0, 0},
 		"saved defaults":          {(*settings.QueueConfig).SaveDefaults, 0, 0},
-		"another limit":           {func(c *settings.QueueConfig) { c.MaxMessages = 5 }, 5, 0},
+		"another default":         {func(c *settings.QueueConfig) { c.MaxMessages = 5000 }, 0, 0},
+		"another limit":           {func(c *settings.QueueConfig) { c.SaveDefaults(); c.MaxMessages = 5 }, 5, 0},
 		"the default, but chosen": {func(c *settings.QueueConfig) { c.SetExplicit("max_size") }, 0, 1 << 30},
 		"chosen after an upgrade": {func(c *settings.QueueConfig) { c.Defaults = new(sessionQueueConfig()) }, 1_000_000, 1 << 30},
 	} {
@@ -30,5 +31,16 @@ func TestStoredQueuesKeepOnlyChosenLimits(t *testing.T) {
 					queue, name, q.Config.MaxMessages, q.Config.MaxBytes, c.messages, c.bytes)
 			}
 		}
+	}
+}
+
+func TestStoredGroupKeepsOnlyAnExplicitRetention(t *testing.T) {
+	for _, explicit := range [][]string{nil, {"retention"}} {
+		q := core.Queue{Name: "share/g/t", Config: settings.DefaultQueueConfig(settings.KindStandard)}
+		q.Config.SaveDefaults()
+		q.Config.Explicit = explicit
+		New().QueueDefaults(&q)
+		equal(t, "has retention", q.Config.Retention != 0, explicit != nil)
+		equal(t, "default retention", q.Config.Defaults.Retention, 0)
 	}
 }

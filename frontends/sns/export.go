@@ -38,6 +38,8 @@ type exportedSubscription struct {
 	DeadLetterUser  *access.User      `json:"dead_letter_user,omitzero"` // if another user has chosen the dead-letter queue
 	// NoOwner means that the author is unknown. It keeps an import of an unedited export from adopting the subscription.
 	NoOwner bool `json:"no_owner,omitzero"`
+	// UserIsKey is ignored. Older exports have it.
+	UserIsKey bool `json:"user_is_key,omitzero"`
 }
 
 func (s *subscription) exported() exportedSubscription {

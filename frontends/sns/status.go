@@ -44,7 +44,7 @@ type SubscriptionStatus struct {
 	FilterPolicyScope string `json:"filter_policy_scope,omitzero"` // empty for message attributes
 	DeadLetterQueue   string `json:"dead_letter_queue,omitzero"`
 	QueueMissing      bool   `json:"queue_missing,omitzero"` // the queue of an SQS subscription does not exist
-	// ConfirmedAt is when a confirmed subscription began to get messages.
+	// ConfirmedAt is when a confirmed subscription began to get messages. Older subscriptions lack it.
 	ConfirmedAt time.Time `json:"confirmed_at,omitzero"`
 
 	// The remaining fields apply to HTTP and HTTPS. The counts start at zero after a restart or failover.
@@ -140,7 +140,7 @@ func (s *service) status(ctx context.Context, sub *subscription) SubscriptionSta
 		FilterPolicyScope: sub.Attributes[attrFilterScope],
 		DeadLetterQueue:   sub.deadLetterQueue,
 	}
-	if sub.State == stateConfirmed {
+	if sub.State == stateConfirmed && sub.ConfirmedAt != 0 {
 		status.ConfirmedAt = time.UnixMilli(sub.ConfirmedAt).UTC()
 	}
 	if o := sub.outbox; o != nil {

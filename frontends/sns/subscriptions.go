@@ -77,7 +77,7 @@ type subscriptionRecord struct {
 	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
 	// Imported means that an operator has imported the subscription. Without it, Declared or User, its author is unknown.
 	Imported bool `json:"imported,omitzero"`
-	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds.
+	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
 	Authenticated bool   `json:"authenticated,omitzero"`

@@ -6,6 +6,7 @@ import "testing"
 func TestFrozenRecordSetsAreReadable(t *testing.T) {
 	storage := memoryStorage{
 		"user/ann":                       []byte(`{"kind":"user","name":"ann","value":{"hash":"a"},"version":2}`),
+		"foreign/user/eve":               []byte(`{"kind":"user","name":"eve","value":{"hash":"e"},"version":2}`),
 		"sets/0123456789abcdef/user/bob": []byte(`{"kind":"user","name":"bob","value":{"hash":"b"},"version":2}`),
 		"sets/fedcba9876543210/user/joe": []byte(`{"kind":"user","name":"joe","value":{"hash":"j"},"version":2}`),
 	}

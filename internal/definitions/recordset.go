@@ -10,6 +10,7 @@ import (
 const (
 	laterSetsPrefix = "sets/"
 	currentSetName  = laterSetsPrefix + "current" // holds the prefix of the set that is in effect
+	setAsidePrefix  = "foreign/"                  // under which earlier builds kept replaced records
 )
 
 // recordSet is the part of a Storage that holds the records of one origin. It lets a shard replace more records atomically
@@ -35,7 +36,7 @@ func currentSet(storage Storage) (recordSet, error) {
 func (s recordSet) Scan(visit func(name string, value []byte) error) error {
 	return s.storage.Scan(func(name string, value []byte) error {
 		name, ok := strings.CutPrefix(name, s.prefix)
-		if !ok || strings.HasPrefix(name, laterSetsPrefix) {
+		if !ok || strings.HasPrefix(name, laterSetsPrefix) || strings.HasPrefix(name, setAsidePrefix) {
 			return nil
 		}
 		return visit(name, value)

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/access"
@@ -31,6 +32,9 @@ type Queue struct {
 	// Config may be shared with other records, even those of other queues. Modify only a copy.
 	Config  *settings.QueueConfig `json:"config"`
 	Creator *string               `json:"creator,omitzero"` // see core.Queue
+	// KeepDefaults marks a record whose defaults DecodeQueue must not change. An unmarked record that looks the same
+	// was written when some defaults discarded messages; see HasDiscardingDefaults.
+	KeepDefaults bool `json:"keep_defaults,omitzero"`
 	// Grants lists the destinations in Config that a client chose. It is never modified.
 	Grants []*Grant `json:"grants,omitzero"`
 	// Adopted lists the destinations that an operator chose for a queue that an anonymous client created. Such a queue's
@@ -143,7 +147,54 @@ func DecodeQueue(b []byte) (*Queue, error) {
 	if r.Config == nil {
 		return nil, fmt.Errorf("decode queue record: %w: no configuration", change.ErrCorrupt)
 	}
+	switch c := r.Config; {
+	case r.KeepDefaults || !r.HasDiscardingDefaults():
+	case c.Defaults == nil:
+		removeDefaultRetention(c)
+	default:
+		removeDefaultLimits(c)
+	}
 	return r, nil
+}
+
+// HasDiscardingDefaults reports whether r looks like one of these records of an earlier format:
+//   - an operator's queue, or an internal one that drops its oldest messages, with the retention of SQS
+//   - a subscription with a limit of 1,000,000 messages and 1 GiB
+func (r *Queue) HasDiscardingDefaults() bool {
+	c := r.Config
+	if d := c.Defaults; d != nil {
+		return d.Overflow == settings.OverflowDropOldest && d.MaxMessages == 1_000_000 && d.MaxBytes == 1<<30
+	}
+	if c.Charge == settings.ChargeNone {
+		return c.Overflow == settings.OverflowDropOldest && c.Retention == settings.DefaultRetention
+	}
+	return r.Creator == nil && c.Charge == settings.ChargeQueue
+}
+
+// removeDefaultLimits removes the size limits of c that nobody has chosen.
+func removeDefaultLimits(c *settings.QueueConfig) {
+	if c.MaxMessages == c.Defaults.MaxMessages && !slices.Contains(c.Explicit, "max_messages") {
+		c.MaxMessages = 0
+	}
+	if c.MaxBytes == c.Defaults.MaxBytes && !slices.Contains(c.Explicit, "max_size") {
+		c.MaxBytes = 0
+	}
+	c.Defaults.MaxMessages = 0
+	c.Defaults.MaxBytes = 0
+}
+
+// removeDefaultRetention gives c the defaults of settings.UnlimitedQueueConfig, and keeps what someone has chosen.
+func removeDefaultRetention(c *settings.QueueConfig) {
+	if !slices.Contains(c.Explicit, "retention") {
+		if c.Retention != settings.DefaultRetention {
+			return // the value is explicit only because it differs from the present default
+		}
+		c.Retention = 0
+	}
+	c.Defaults = settings.UnlimitedQueueConfig(c.Kind).Defaults
+	if !slices.Contains(c.Explicit, "retention_from") {
+		c.RetentionFrom = settings.RetentionFromArrival
+	}
 }
 
 // QueueState holds a queue's counters and cursors. Every Change that modifies the queue also stores its up-to-date
@@ -169,7 +220,7 @@ type QueueState struct {
 	// queue is empty.
 	OldestAt int64
 	Shared   int64 // messages whose body is stored once for several queues
-	// SharedBytes is the part of Bytes that is in those bodies.
+	// SharedBytes is the part of Bytes that is in those bodies. It omits messages that were stored before it was counted.
 	SharedBytes int64
 	// IndexFrom is 0 unless every message group is in the lane index. It is then a lower bound on their Head.Seq.
 	IndexFrom change.Seq

@@ -229,3 +229,4 @@ components:
       description: A client for which the broker acts.
       properties:
         listed: {description: The client has no permissions unless this user has a password or an access key.}
+        from_key: {type: boolean, deprecated: true, description: Ignored. Older exports have it.}
