@@ -400,7 +400,7 @@ func TestInvalidRevocationListIsRefused(t *testing.T) {
 	}{
 		{"complete revocation lists", nil},
 		{"complete revocation lists", ca.pem()},
-		{"complete revocation lists", append(ca.crl(t), ca.crl(t, 2)[:100]...)},
+		{"the PEM block is incomplete", append(ca.crl(t), ca.crl(t, 2)[:100]...)},
 		{"malformed", pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: []byte("x")})},
 		{"no client CA has signed", newAuthority(t, "devices").crl(t)},
 		{"critical extension", ca.crlFrom(t, time.Now(), delta)},

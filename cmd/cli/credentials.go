@@ -121,8 +121,8 @@ func readCredential(path, variable string) (string, error) {
 	if path == "" {
 		return os.Getenv(variable), nil
 	}
-	b, err := textfile.Read(path, maxSecretBytes)
-	return strings.TrimRight(string(b), "\r\n"), err
+	b, err := textfile.ReadUTF8(path, maxSecretBytes)
+	return strings.TrimRight(string(b), "\n"), err
 }
 
 func (c credentials) tlsConfig() (*tls.Config, error) {

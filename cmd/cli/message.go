@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // Limits of the "broker pub" and "broker receive" commands.
@@ -90,7 +92,7 @@ func addPub(
 			return failf(exitUsage,
 				"--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
 		case p.lines:
-			return p.sendLines(std.in, send)
+			return p.sendLines(textfile.NewReader(std.in), send)
 		case fromInput:
 			if isTerminal(std.in) {
 				fmt.Fprintln(std.err, "reading the body from the terminal; end with Ctrl-D")
@@ -144,7 +146,7 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 	var batch []adminapi.NewMessage
 	size := 0
 	for scanner.Scan() {
-		line := append([]byte(nil), scanner.Bytes()...)
+		line := bytes.Clone(bytes.TrimPrefix(scanner.Bytes(), []byte(textfile.BOM))) // as in concatenated files
 		if len(batch) > 0 && (len(batch) == pubBatch || size+len(line) > pubBatchSize) {
 			if err := send(batch); err != nil {
 				return err

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -90,9 +89,13 @@ func (f *usersFile) isListed(name string) bool {
 }
 
 // replace puts a new line, which may be empty, in the place of the user's line, or at the end of the file. The check
-// callback learns whether the user exists, and can refuse the edit.
+// callback learns whether the user exists, and can refuse the edit. The result is UTF-8 with LF line ends.
 func (f *usersFile) replace(ctx context.Context, std streams, name, line string, check func(exists bool) error) error {
-	return atomicfile.Edit(ctx, f.path, func(old []byte) (text []byte, err error) {
+	return atomicfile.Edit(ctx, f.path, func(saved []byte) (text []byte, err error) {
+		old, err := textfile.ReadAll(bytes.NewReader(saved), textfile.MaxBytes)
+		if err != nil {
+			return nil, failf(exitUsage, "%s: %v", f.path, err)
+		}
 		exists := false
 		for l := range strings.Lines(string(old)) {
 			if user, _, _ := strings.Cut(l, ":"); strings.TrimSpace(user) == name && !strings.HasPrefix(name, "#") {
@@ -214,8 +217,14 @@ func (f *usersFile) list(std streams, out *output) error {
 
 func readPassword(ctx context.Context, std streams) (string, error) {
 	if !isTerminal(std.in) {
-		b, err := io.ReadAll(io.LimitReader(std.in, maxPasswordBytes))
-		return strings.TrimRight(string(b), "\r\n"), err
+		text, err := textfile.ReadAll(std.in, maxPasswordBytes)
+		if err == nil {
+			err = textfile.CheckUTF8(text)
+		}
+		if err != nil {
+			return "", failf(exitUsage, "the password on standard input: %v", err)
+		}
+		return strings.TrimRight(string(text), "\n"), nil
 	}
 	var typed [2]string
 	for i, prompt := range []string{"Password (empty to generate one): ", "Again: "} {

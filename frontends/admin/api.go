@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"mime"
 	"net/http"
 	"strconv"
@@ -19,6 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -204,7 +206,8 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, min(r.ContentLength, limit)+bytes.MinRead))
-	_, err = b.ReadFrom(http.MaxBytesReader(nil, r.Body, limit))
+	text := io.NopCloser(textfile.NewReader(r.Body)) // the body may be a file, as in curl --data-binary @FILE
+	_, err = b.ReadFrom(http.MaxBytesReader(nil, text, limit))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return nil, fmt.Errorf("%w: the request body exceeds %d bytes", core.ErrTooLarge, limit)
 	}

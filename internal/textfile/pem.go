@@ -4,13 +4,30 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
+	"regexp"
+	"slices"
 )
 
-// ReadPEM returns the text of a PEM file, for package pem. That package silently skips a block that does not start a line.
+var blockStart = regexp.MustCompile(`(?m)^[ \t]*-----BEGIN `)
+
+// ReadPEM returns the text of a PEM file, for package pem. It refuses a block that pem.Decode would silently skip.
 func ReadPEM(path string) ([]byte, error) {
 	text, err := Read(path, MaxBytes)
-	return bytes.ReplaceAll(text, []byte(BOM), []byte("\n")), err
+	if err != nil {
+		return nil, err
+	}
+	text = bytes.ReplaceAll(text, []byte(BOM), []byte("\n"))
+	rest := text
+	for _, start := range slices.Backward(blockStart.FindAllIndex(text, -1)) {
+		if block, _ := pem.Decode(rest[start[0]:]); block == nil {
+			return nil, fmt.Errorf("%s: line %d: the PEM block is incomplete, indented or has invalid characters",
+				path, 1+bytes.Count(text[:start[0]], []byte("\n")))
+		}
+		rest = rest[:start[0]]
+	}
+	return text, nil
 }
 
 // ReadKeyPair is like [tls.LoadX509KeyPair], but reads the files with [ReadPEM].

@@ -10,7 +10,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"unicode/utf8"
 
+	"golang.org/x/text/encoding/charmap"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 )
@@ -24,10 +26,18 @@ const BOM = "\ufeff"
 // ErrNUL reports a character that no text contains, but that UTF-16 has in each ASCII character if it is read as UTF-8.
 var ErrNUL = errors.New("contains a NUL byte, so it is binary, or UTF-16 without a byte order mark; save it as UTF-8")
 
+// ErrInvalidUTF8 is what a parser reports for a value in another encoding, such as Windows-1252.
+var ErrInvalidUTF8 = errors.New("invalid UTF-8; save the file as UTF-8")
+
 // NewReader returns a reader of the text in r, as UTF-8 without the leading byte order mark. Reading fails with [ErrNUL]
 // when it reaches a NUL.
-func NewReader(r io.Reader) io.Reader {
-	return &reader{decoded: transform.NewReader(r, unicode.BOMOverride(transform.Nop))}
+func NewReader(r io.Reader) io.Reader { return decode(r, transform.Nop) }
+
+// NewLatin1Reader is like [NewReader] for a format in which text without a byte order mark is ISO-8859-1.
+func NewLatin1Reader(r io.Reader) io.Reader { return decode(r, charmap.ISO8859_1.NewDecoder()) }
+
+func decode(r io.Reader, unmarked transform.Transformer) io.Reader {
+	return &reader{decoded: transform.NewReader(r, unicode.BOMOverride(unmarked))}
 }
 
 type reader struct {
@@ -71,6 +81,30 @@ func Read(path string, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return text, err
+}
+
+// ReadUTF8 is like [Read] for a format without comments, so it refuses invalid UTF-8 anywhere.
+func ReadUTF8(path string, limit int64) ([]byte, error) {
+	text, err := Read(path, limit)
+	if err != nil {
+		return nil, err
+	}
+	if err := CheckUTF8(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
+}
+
+// CheckUTF8 returns [ErrInvalidUTF8] with the number of the first line that is not valid, or nil.
+func CheckUTF8(text []byte) error {
+	number := 0
+	for line := range bytes.Lines(text) {
+		number++
+		if !utf8.Valid(line) {
+			return fmt.Errorf("line %d: %w", number, ErrInvalidUTF8)
+		}
+	}
+	return nil
 }
 
 // NormalizeLines replaces CRLF and CR with LF. It also drops a byte order mark after a line end, which is where

@@ -78,7 +78,7 @@ type compiledRule struct {
 func compile(c *Config) ([]compiledRule, error) {
 	compiler := jsonschema.NewCompiler()
 	compiler.DefaultDraft(jsonschema.Draft2020)
-	compiler.UseLoader(jsonschema.SchemeURLLoader{"file": jsonschema.FileLoader{}}) // never fetch a remote $ref
+	compiler.UseLoader(jsonschema.SchemeURLLoader{"file": fileLoader{}}) // never fetch a remote $ref
 	rules := make([]compiledRule, len(c.Rules))
 	for i, r := range c.Rules {
 		schema, err := newSchema(compiler, r.SchemaFile)

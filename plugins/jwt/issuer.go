@@ -160,7 +160,7 @@ func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
 	if c.JWKSFile != "" {
 		setting = "jwt.jwks_file"
 		source = c.JWKSFile
-		read = func(path string) ([]byte, error) { return textfile.Read(path, textfile.MaxBytes) }
+		read = func(path string) ([]byte, error) { return textfile.ReadUTF8(path, textfile.MaxBytes) }
 	}
 	text, err := read(source)
 	if err == nil {

@@ -118,14 +118,15 @@ func tlsConfig(host string, params url.Values) (*tls.Config, error) {
 	if hasCA {
 		pool, err := textfile.ReadCertPool(params.Get("ssl-ca"))
 		if err != nil {
-			return nil, errors.New("ssl-ca must name a readable file of PEM certificates")
+			return nil, errors.New("ssl-ca must name a readable file of PEM certificates, as text in UTF-8")
 		}
 		config.RootCAs = pool
 	}
 	if hasCert {
 		cert, err := textfile.ReadKeyPair(params.Get("ssl-cert"), params.Get("ssl-key"))
 		if err != nil {
-			return nil, errors.New("ssl-cert and ssl-key must name readable PEM files of a certificate and its key")
+			return nil, errors.New("ssl-cert and ssl-key must name readable PEM files of a certificate and its key, " +
+				"as text in UTF-8")
 		}
 		config.Certificates = []tls.Certificate{cert}
 	}

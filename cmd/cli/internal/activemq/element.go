@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 const maxDepth = 64
@@ -45,10 +45,15 @@ var (
 
 // parse returns the root element. It expands no entities other than XML's five, and ignores namespaces.
 func (d *document) parse(file string, data []byte) (*element, error) {
-	data = bytes.TrimPrefix(data, []byte("\ufeff"))
+	decode := textfile.NewReader
 	if latin1Declaration.Match(data) {
-		data = fromLatin1(data)
+		decode = textfile.NewLatin1Reader
 	}
+	data, err := io.ReadAll(decode(bytes.NewReader(data)))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	data = textfile.NormalizeLines(data)
 	decoder := xml.NewDecoder(bytes.NewReader(data))
 	// Other encodings work as far as they agree with UTF-8. The decoder refuses invalid bytes outside comments.
 	decoder.CharsetReader = func(_ string, r io.Reader) (io.Reader, error) { return r, nil }
@@ -112,13 +117,6 @@ func (e *element) addAttributes(list []xml.Attr, tag []byte, offsets [][]int) er
 		e.attributes = append(e.attributes, &attribute{position: at, name: name, value: a.Value, used: name == "id"})
 	}
 	return nil
-}
-
-func fromLatin1(data []byte) (out []byte) {
-	for _, b := range data {
-		out = utf8.AppendRune(out, rune(b))
-	}
-	return out
 }
 
 // all returns the children that have one of the names, and marks them as used.

@@ -1,6 +1,7 @@
 package activemq
 
 import (
+	"bytes"
 	"crypto/rand"
 	"maps"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"unicode"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
+	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -102,6 +104,10 @@ func (l *logins) readJAAS() {
 	if err != nil {
 		l.plugin.fail("jaasAuthenticationPlugin: %v; "+
 			"copy the file there, or pass --property java.security.auth.login.config=FILE", err)
+		return
+	}
+	if data, err = textfile.ReadAll(bytes.NewReader(data), textfile.MaxBytes); err != nil {
+		l.plugin.fail("jaasAuthenticationPlugin: %s: %v", path, err)
 		return
 	}
 	modules := parseRealm(position{doc, path, 1}, string(data), realm)

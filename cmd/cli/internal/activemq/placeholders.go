@@ -9,6 +9,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"path/filepath"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/magiconair/properties"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // maxSubstitutions bounds the work for one value, whose placeholders may refer to each other.
@@ -98,16 +100,23 @@ func (p *placeholders) configureEncryption(bean *element) {
 }
 
 func (d *document) readProperties(dir, resource string) (map[string]string, error) {
-	_, data, err := d.open(dir, resource)
+	path, data, err := d.open(dir, resource)
 	if err != nil {
 		return nil, err
+	}
+	data, err = io.ReadAll(textfile.NewLatin1Reader(bytes.NewReader(data)))
+	if err == nil {
+		err = textfile.CheckUTF8(data)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return parseProperties(data)
 }
 
 func parseProperties(data []byte) (map[string]string, error) {
-	loader := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
-	values, err := loader.LoadBytes(data)
+	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
+	values, err := loader.LoadBytes(textfile.NormalizeLines(data))
 	if err != nil {
 		return nil, err
 	}

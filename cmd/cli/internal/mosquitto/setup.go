@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/internal/textfile"
@@ -108,6 +109,8 @@ func (r *setupReader) readFile(path string, isMain bool) error {
 			r.note(d, notes.NotSupported, "%s", rule.text)
 		case rule.action == refused:
 			r.refuse(d, "%s", rule.text)
+		case !utf8.ValidString(d.value):
+			r.refuse(d, "%v", textfile.ErrInvalidUTF8)
 		case d.value == "":
 			r.refuse(d, "the value is missing")
 		case d.name == "include_dir" && isMain:

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // Input limits.
@@ -62,7 +64,7 @@ type session struct {
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
 	p := &parser{
 		session: s,
-		text:    strings.TrimPrefix(string(text), "\ufeff"),
+		text:    string(text),
 		file:    name,
 		line:    1,
 		base:    base,
@@ -71,9 +73,6 @@ func (s *session) read(text []byte, name string, base []string, depth int) (*obj
 	s.bytes += len(text)
 	if s.bytes > MaxTextBytes {
 		return nil, p.fail(p.here(), "the input and its includes total more than %d bytes", MaxTextBytes)
-	}
-	if !utf8.ValidString(p.text) {
-		return nil, p.fail(p.here(), "the file is not UTF-8")
 	}
 	p.skip(true)
 	var root *object
@@ -282,6 +281,9 @@ func (p *parser) path(end string) ([]string, error) {
 			if !named {
 				return nil, p.unexpected("a key")
 			}
+			if !utf8.ValidString(name.String()) {
+				return nil, p.fail(p.here(), "%v", textfile.ErrInvalidUTF8)
+			}
 			names = append(names, name.String())
 			if len(names) > maxDepth {
 				return nil, p.fail(p.here(), "key path has more than %d segments", maxDepth)
@@ -332,6 +334,9 @@ func (p *parser) value(path []string) (*node, error) {
 		n, err := p.part(path)
 		if err != nil {
 			return nil, err
+		}
+		if !utf8.ValidString(n.text) {
+			return nil, p.fail(n.pos, "%v", textfile.ErrInvalidUTF8)
 		}
 		parts = append(parts, n)
 	}

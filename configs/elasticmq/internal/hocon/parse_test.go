@@ -154,7 +154,7 @@ func TestErrorsIncludePosition(t *testing.T) {
 		"includes itself":       {`include "self.conf"`, "include cycle"},
 		"include unfinished":    {`include file("more.conf"`, "x.conf:1:25: "},
 		"include twice":         {`include file(file("x"))`, "malformed include statement"},
-		"not UTF-8":             {"a = \xff", "not UTF-8"},
+		"not UTF-8":             {"# \xff\na = \xff", "x.conf:2:5: invalid UTF-8"},
 		"deep":                  {strings.Repeat("a {", 100), "nested more than 64 levels deep"},
 		"deep lists":            {"a = " + strings.Repeat("[", 100), "nested more than 64 levels deep"},
 		"long path":             {strings.Repeat("a.", 100) + "b = 1", "key path has more than 64 segments"},

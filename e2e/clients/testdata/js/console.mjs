@@ -733,6 +733,8 @@ async function checkSearch() {
   await button("Import", page.getByRole("dialog")).click();
   await page.getByText("Line 1501: ").waitFor();
   await page.getByText("Imported 1,500 messages.").waitFor();
+  const utf16 = Buffer.from(`\ufeff${letters.toSpliced(1500, 0, "oops").join("\r\n")}`, "utf16le"); // as PowerShell saves it
+  await field("File").setInputFiles({ name: "failed.jsonl", mimeType: "text/plain", buffer: utf16 });
   await field("Start at line").fill("1502");
   await submit("Import", "import");
 

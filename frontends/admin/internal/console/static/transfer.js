@@ -38,9 +38,17 @@ export function exportDialog(name, filter, what) {
   });
 }
 
+// utf8Stream converts a file from UTF-16 if its byte order mark says so. The broker checks the bytes of any other file.
+async function utf8Stream(file) {
+  const mark = new Uint8Array(await file.slice(0, 2).arrayBuffer()).join();
+  const encoding = { '255,254': 'utf-16le', '254,255': 'utf-16be' }[mark];
+  if (!encoding) return file.stream();
+  return file.stream().pipeThrough(new TextDecoderStream(encoding)).pipeThrough(new TextEncoderStream());
+}
+
 // batches yields a file's lines from the given line number on, as pairs of a line number and the lines of one request.
 async function* batches(file, from) {
-  const reader = file.stream().getReader();
+  const reader = (await utf8Stream(file)).getReader();
   let [first, lines, size, parts] = [from, [], 0, []];
   for (let number = 1, done = false; !done;) {
     const read = await reader.read();
