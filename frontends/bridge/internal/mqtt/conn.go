@@ -42,7 +42,17 @@ var (
 	errVersion  = errors.New("the remote does not support this version of MQTT")
 	errClientID = errors.New("the remote does not accept the client ID; set another client_id")
 	errClosed   = errors.New("the remote closed the connection")
+	errWill     = errors.New("the remote may not allow the will for state_topic")
 )
+
+// will holds the options of the message that the remote publishes to the state topic when the connection ends.
+type will struct {
+	qos    byte
+	retain bool
+}
+
+// wills lists the options to offer, from the best to the one that every remote allows.
+var wills = []will{{qos: 1, retain: true}, {qos: 0, retain: true}, {qos: 1}, {qos: 0}}
 
 // Dialer connects to one remote, and keeps state across reconnects. It serves one connection at a time.
 type Dialer struct {
@@ -70,6 +80,7 @@ type conn struct {
 	dialer  *Dialer
 	o       driver.Options
 	level   byte
+	will    will
 	socket  net.Conn
 	input   *reader
 	limits  *packets.Properties // of the CONNACK
@@ -97,19 +108,42 @@ type conn struct {
 
 // Dial implements [driver.Dial].
 func (d *Dialer) Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
-	c, err := d.negotiate(ctx, o)
+	c, err := d.offerWills(ctx, o)
 	d.likeNATS = errors.Is(err, errClientID) && d.DefaultID
 	if d.likeNATS {
 		o.ClientID = strings.ReplaceAll(o.ClientID, ".", ":")
-		return d.negotiate(ctx, o)
+		c, err = d.offerWills(ctx, o)
+	}
+	if err == nil && c.level != level5 && c.will != wills[0] {
+		// In MQTT 3.1.1, a refused will looks like a remote that was down. The remote is up now, so ask again.
+		resumed := c.resumed
+		c.abandon()
+		if c, err = d.offerWills(ctx, o); err == nil {
+			c.resumed = c.resumed && resumed
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.start()
+	return c, nil
+}
+
+// offerWills connects with the best will that the remote allows.
+func (d *Dialer) offerWills(ctx context.Context, o driver.Options) (c *conn, err error) {
+	for _, w := range wills {
+		c, err = d.negotiate(ctx, o, w)
+		if !errors.Is(err, errWill) {
+			break
+		}
 	}
 	return c, err
 }
 
 // negotiate connects with the best protocol level that the remote supports.
-func (d *Dialer) negotiate(ctx context.Context, o driver.Options) (driver.Conn, error) {
+func (d *Dialer) negotiate(ctx context.Context, o driver.Options, w will) (*conn, error) {
 	if d.Version != Version311 {
-		c, err := d.connect(ctx, o, level5)
+		c, err := d.connect(ctx, o, level5, w)
 		d.knows5 = d.knows5 || err == nil
 		switch {
 		case errors.Is(err, errClosed) && d.knows5:
@@ -121,20 +155,24 @@ func (d *Dialer) negotiate(ctx context.Context, o driver.Options) (driver.Conn, 
 			return c, err
 		}
 	}
-	c, err := d.connect(ctx, o, levelBridge)
+	c, err := d.connect(ctx, o, levelBridge, w)
 	if errors.Is(err, errVersion) || errors.Is(err, errClosed) {
-		return d.connect(ctx, o, level311)
+		c, err = d.connect(ctx, o, level311, w)
+	}
+	if errors.Is(err, errClosed) && d.StateTopic != "" && w != (will{}) {
+		return nil, errWill // MQTT 3.1.1 has no return code for this
 	}
 	return c, err
 }
 
-func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (driver.Conn, error) {
+// connect logs in. The caller must start or abandon the connection.
+func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte, w will) (*conn, error) {
 	socket, keep, err := o.Connect(ctx, "1883", "8883")
 	if err != nil {
 		return nil, err
 	}
 	c := &conn{
-		dialer: d, o: o, level: level, socket: socket, wake: make(chan struct{}, 1),
+		dialer: d, o: o, level: level, will: w, socket: socket, wake: make(chan struct{}, 1),
 		receivers: map[string]*receiver{}, requests: map[uint16]func(*packets.ControlPacket){},
 	}
 	c.changed.L = &c.mu
@@ -142,10 +180,21 @@ func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (dri
 	c.input = newReader(socket, level == level5, o.MaxBodyBytes, o.Account)
 	err = c.login(ctx)
 	if !keep() || err != nil {
-		c.stop()
-		_ = socket.Close()
+		c.abandon()
 		return nil, cmp.Or(ctx.Err(), err)
 	}
+	return c, nil
+}
+
+// abandon closes a connection that has not been started.
+func (c *conn) abandon() {
+	c.stop()
+	_ = c.socket.Close()
+}
+
+// start begins to exchange packets, and publishes the state.
+func (c *conn) start() {
+	d := c.dialer
 	keepAlive := d.keepAlive()
 	if seconds := c.limits.ServerKeepAlive; seconds != nil {
 		keepAlive = time.Duration(*seconds) * time.Second
@@ -157,12 +206,11 @@ func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (dri
 		state := &packets.Publish{
 			Topic:      d.StateTopic,
 			Payload:    []byte("1"),
-			Retain:     c.retainAvailable(),
+			Retain:     c.will.retain && c.retainAvailable(),
 			Properties: &packets.Properties{},
 		}
 		_ = c.write(state) // write reports a failure
 	}
-	return c, nil
 }
 
 // login sends the CONNECT packet, and applies the response.
@@ -185,6 +233,8 @@ func (c *conn) login(ctx context.Context) error {
 		return errVersion
 	case ack.ReasonCode == packets.ConnackInvalidClientID:
 		return fmt.Errorf("%w than %q", errClientID, c.o.ClientID)
+	case ack.ReasonCode == packets.ConnackRetainNotSupported, ack.ReasonCode == packets.ConnackQoSNotSupported:
+		return fmt.Errorf("%w: %s", errWill, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	case ack.ReasonCode != packets.ConnackSuccess:
 		return fmt.Errorf("the remote refused the login of user %q: %s",
 			c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
@@ -215,8 +265,8 @@ func (c *conn) connectPacket() *packets.Connect {
 	}
 	if d.StateTopic != "" {
 		p.WillFlag = true
-		p.WillRetain = true
-		p.WillQOS = 1
+		p.WillRetain = c.will.retain
+		p.WillQOS = c.will.qos
 		p.WillTopic = d.StateTopic
 		p.WillMessage = []byte("0")
 		p.WillProperties = &packets.Properties{}

@@ -28,12 +28,12 @@ func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish) bool {
 	o.Filters = nil
 	o.Fail = end
 	o.Recognized = func(message.Trust) {}
-	opened, err := (&Dialer{CleanSession: true}).connect(ctx, o, c.level)
+	trial, err := (&Dialer{CleanSession: true}).connect(ctx, o, c.level, will{})
 	if err != nil {
 		return false
 	}
-	defer opened.Close()
-	trial := opened.(*conn)
+	trial.start()
+	defer trial.Close()
 	if trial.trust != c.trust { // the remote would misread the packet
 		return false
 	}
