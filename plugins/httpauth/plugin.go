@@ -31,7 +31,8 @@ import (
 const (
 	maxRequests      = 64 // concurrent requests to the service
 	maxCached        = 10_000
-	maxResponseBytes = 16 << 10
+	maxCachedBytes   = 32 << 20 // of the groups in the cache
+	maxResponseBytes = 1 << 20  // has room for thousands of groups with LDAP names
 	maxNameBytes     = 128
 )
 
@@ -192,8 +193,9 @@ type service struct {
 	transport http.RoundTripper
 	key       []byte // random secret for the HMACs that serve as cache keys
 
-	mu    sync.Mutex
-	cache map[string]cached // keyed by an HMAC of the request body, so that passwords are not kept in memory
+	mu          sync.Mutex
+	cache       map[string]cached // keyed by an HMAC of the request body, so that passwords are not kept in memory
+	cachedBytes int               // sum of groupBytes over the cache
 }
 
 type cached struct {
@@ -222,12 +224,14 @@ func (s *service) ask(ctx context.Context, body []byte) (r response, err error) 
 		return r, err
 	}
 	defer reply.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(reply.Body, maxResponseBytes))
+	text, err := io.ReadAll(io.LimitReader(reply.Body, maxResponseBytes+1))
 	switch {
 	case err != nil, reply.StatusCode == http.StatusUnauthorized, reply.StatusCode == http.StatusForbidden:
 		return r, err
 	case reply.StatusCode != http.StatusOK:
 		return r, fmt.Errorf("the service responded with status %d", reply.StatusCode)
+	case len(text) > maxResponseBytes:
+		return r, errors.New("the response is larger than 1 MiB; list only the groups that the broker's rules use")
 	case json.Unmarshal(text, &r) != nil:
 		return r, errors.New(`invalid response: expected a JSON object such as {"allow": true}`)
 	case r.ExpiresAt < 0 || r.ExpiresAt > math.MaxUint32:
@@ -257,7 +261,9 @@ func (s *service) store(body []byte, p core.Principal) {
 	key := s.digest(body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.cache) == maxCached {
+	s.evictLocked(key)
+	s.cachedBytes += groupBytes(p)
+	for len(s.cache) == maxCached || s.cachedBytes > maxCachedBytes {
 		// Prefer one of the user's own entries. A user with many client IDs could otherwise empty the cache for everyone.
 		victim := ""
 		sampled := 0
@@ -268,7 +274,21 @@ func (s *service) store(body []byte, p core.Principal) {
 				break
 			}
 		}
-		delete(s.cache, victim)
+		s.evictLocked(victim)
 	}
 	s.cache[key] = cached{p, time.Now().Add(s.CacheTTL)}
+}
+
+func (s *service) evictLocked(key string) {
+	s.cachedBytes -= groupBytes(s.cache[key].principal)
+	delete(s.cache, key)
+}
+
+// groupBytes estimates the memory of p's groups. For any one response, it is less than maxCachedBytes.
+func groupBytes(p core.Principal) (n int) {
+	const stringBytes = 16
+	for _, group := range p.Groups {
+		n += stringBytes + len(group)
+	}
+	return n
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -102,5 +104,38 @@ func TestAccessSettingsFollowAReload(t *testing.T) {
 	err := p.Reload(&Config{URL: url})
 	if _, got := plugins.AccessSource(p).AccessSettings(); err != nil || !slices.Equal(got, []string{url}) {
 		t.Errorf("after Reload: AccessSettings = %q, reload error %v; want only the URL %q", got, err, url)
+	}
+}
+
+func respondWithGroups(n int) http.HandlerFunc {
+	groups := strings.Repeat(`,"CN=Team,OU=Groups,OU=Departments,DC=example,DC=org"`, n)[1:]
+	return func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"allow":true,"groups":[`+groups+`]}`)
+	}
+}
+
+func TestResponseWithManyGroups(t *testing.T) {
+	ann := plugins.Credentials{User: "ann"}
+	if got, err := start(t, time.Minute, respondWithGroups(400)).Authenticate(t.Context(), ann); len(got.Groups) != 400 {
+		t.Errorf("got %d groups and the error %v, want 400 groups", len(got.Groups), err)
+	}
+	_, err := start(t, time.Minute, respondWithGroups(30_000)).Authenticate(t.Context(), ann)
+	if !errors.Is(err, plugins.ErrUnavailable) || !strings.Contains(err.Error(), "larger than 1 MiB") {
+		t.Errorf("got %v, want an error that names the limit", err)
+	}
+}
+
+func TestCacheLimitsTheMemoryOfGroups(t *testing.T) {
+	p := start(t, time.Minute, respondWithGroups(15_000))
+	for i := range 40 {
+		expect(t, p, plugins.Credentials{User: "ann", ClientID: strconv.Itoa(i)}, nil)
+	}
+	s := p.service.Load()
+	total := 0
+	for _, entry := range s.cache {
+		total += groupBytes(entry.principal)
+	}
+	if total != s.cachedBytes || total > maxCachedBytes || total < maxCachedBytes/2 {
+		t.Errorf("the cache holds %d bytes and counts %d, want nearly %d", total, s.cachedBytes, maxCachedBytes)
 	}
 }
