@@ -43,7 +43,8 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if err := a.checkRoles(ops, plan); err != nil {
 		return nil, err
 	}
-	warnings = slices.Concat(plan.keptKeyWarnings(), plan.emptiedChecks(), definitionHints(changes))
+	warnings = slices.Concat(plan.keptKeyWarnings(), plan.emptiedChecks(), definitionHints(changes),
+		ruleWarnings(plan.byKind[definitions.KindPermission]))
 	added := plan.added
 	if added[definitions.KindAccessKey] && !a.servesSQS() {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
@@ -58,6 +59,20 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 			"all clients are anonymous until you add a user or an access key")
 	}
 	return warnings, nil
+}
+
+// ruleWarnings describes the rules of the permissions that may not do what their author meant.
+func ruleWarnings(permissions []definitions.Entry) (warnings []string) {
+	for _, e := range permissions {
+		if s := sectionOf(e); s != nil {
+			warnings = append(warnings, s.Warnings(e.Name)...)
+		}
+	}
+	slices.Sort(warnings)
+	if more := len(warnings) - maxHints; more > 0 {
+		return append(warnings[:maxHints], fmt.Sprintf("%d more rules may not mean what they appear to mean", more))
+	}
+	return warnings
 }
 
 // mayRevoke reports whether a changed entry may take away access that a broker without the API's entries would grant.
@@ -126,7 +141,8 @@ func (a *accessState) checkEntry(e definitions.Entry) error {
 		}
 		return p.Call("CheckCredential", func() error { return store.CheckCredential(e.Name, credentialOf(e)) })
 	case definitions.KindPermission:
-		return sectionOf(e).Check(e.Name)
+		stored, _ := a.node.definitions.Get(e.Kind, e.Name)
+		return sectionOf(e).CheckChange(e.Name, sectionOf(stored))
 	case definitions.KindRole:
 		role := definitions.Decode[definitions.Role](e).Role
 		if !slices.Contains([]string{"monitor", "operator", "admin"}, role) {

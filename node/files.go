@@ -115,13 +115,14 @@ func identifiesUsers(c configs.Config, s *pluginhost.Set) bool {
 	return s.AuthRequired()
 }
 
-// warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
+// warnings returns the warnings of the plugins and those about the ACL file.
 func (f *files) warnings(c configs.Config, s *pluginhost.Set) (warnings []string) {
 	for _, p := range s.Enabled() {
 		if w, ok := p.Impl().(plugins.Warner); ok {
 			warnings = append(warnings, w.Warnings()...)
 		}
 	}
+	warnings = append(warnings, ruleWarnings(f.defined[definitions.KindPermission])...)
 	if identifiesUsers(c, s) {
 		return warnings
 	}

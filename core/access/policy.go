@@ -102,8 +102,14 @@ type Policy struct {
 func (p *Policy) HasBridges() bool { return p != nil && p.withBridge > 0 }
 
 // Parse parses an ACL file. Errors include the line number.
-func Parse(r io.Reader) (*Policy, error) {
-	sections, err := Split(r)
+func Parse(r io.Reader) (*Policy, error) { return policyOf(Split(r)) }
+
+// ParseStored is like [Parse] for rules that are already in effect, which it accepts even if their wording misleads.
+func ParseStored(r io.Reader) (*Policy, error) {
+	return policyOf(split(r, func(string) error { return nil }))
+}
+
+func policyOf(sections map[string]*Section, err error) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}

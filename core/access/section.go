@@ -33,7 +33,10 @@ type Section struct {
 }
 
 // Split divides an ACL file into its sections, by name. Errors include the line number.
-func Split(r io.Reader) (map[string]*Section, error) {
+func Split(r io.Reader) (map[string]*Section, error) { return split(r, checkWording) }
+
+// split is like Split, and also passes each line to check.
+func split(r io.Reader, check func(line string) error) (map[string]*Section, error) {
 	sections := map[string]*Section{}
 	section := func(name string) *Section {
 		if sections[name] == nil {
@@ -77,6 +80,9 @@ func Split(r io.Reader) (map[string]*Section, error) {
 			s.Rules = append(s.Rules, line)
 			s.lines = append(s.lines, n)
 			err = new(rules).add(kind, rest, n) // only to validate the rule
+		}
+		if misleading := check(line); misleading != nil {
+			err = misleading // it also explains a syntax error better
 		}
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", n, err)

@@ -86,7 +86,7 @@ func (d definitionsAPI) decide(test adminapi.AccessTest) (none adminapi.AccessDe
 			byLine[len(text)] = adminapi.Permission{Name: p.Name, Rules: []string{rule}, Source: p.Source}
 		}
 	}
-	policy, err := access.Parse(strings.NewReader(strings.Join(text, "\n")))
+	policy, err := access.ParseStored(strings.NewReader(strings.Join(text, "\n")))
 	if err != nil {
 		return none, err
 	}

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/internal/cowmap"
 )
 
@@ -137,6 +138,10 @@ func (f *passwordFile) add(n int, line string, tooLong bool) {
 		err = fmt.Errorf("the line is longer than %d bytes", maxLineBytes)
 	case user != name:
 		err = errors.New("the name ends with a space")
+	case access.CheckName(user) != nil:
+		err = access.CheckName(user)
+	case strings.HasPrefix(user, ";"), strings.HasPrefix(user, "//"):
+		err = errors.New("only # starts a comment")
 	case f.accounts[user] != nil:
 		err = errors.New("the user is defined twice; keep only the line with the current password")
 	}
