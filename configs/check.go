@@ -50,6 +50,7 @@ func (l *Loaded) Check(frontends []string) error {
 			"remove either this setting, or node.name and the cluster settings")
 	}
 	c.walk(walker{visit: k.tags})
+	k.unexpandedSecrets(c)
 	for _, s := range c.sections {
 		k.add(s.validate())
 	}

@@ -53,6 +53,7 @@ type Field struct {
 	fileIndex []int
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
+	path      bool    // the tag path:"true" marks a path whose key does not end in file or dir
 	secret    bool    // the value is or contains a Secret
 	elem      *Field  // describes the elements, if the value is a list or map
 	fields    []Field // describes the struct's fields, if Kind is kindObject
@@ -208,6 +209,7 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	f.Flag = sf.Tag.Get("flag")
 	f.Doc = sf.Tag.Get("doc")
 	f.required = sf.Tag.Get("required") == "true"
+	f.path = sf.Tag.Get("path") == "true"
 	f.Hidden = sf.Tag.Get("hidden") == "true"
 	f.Reload = sf.Tag.Get("reload") == "true"
 	if f.OptIn = sf.Tag.Get("optin"); f.OptIn != "" && f.Address == "" {

@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -125,6 +126,9 @@ func (d decoder) setting(f Field, n ast.Node) {
 //   - parent, "queues.a.": the path to the struct that declares the fields
 //   - prefix, "dead_letter.": the rest of the path, from that struct to n
 func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, decode func(Field, ast.Node)) {
+	if d.refuseReference(strings.TrimSuffix(parent+prefix, "."), n) {
+		return
+	}
 	m, ok := n.(ast.MapNode)
 	if !ok {
 		if parent+prefix == "" {
@@ -138,6 +142,7 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 		key := prefix + it.Key().GetToken().Value
 		f, isKey := findField(fields, key)
 		switch {
+		case d.refuseReference(strings.TrimSuffix(parent+prefix, "."), it.Key()):
 		case !isKey && !hasSection(fields, key):
 			d.unknownKey(fields, parent, key, it.Key())
 		case it.Value().Type() == ast.NullType: // an empty key or section keeps its defaults
@@ -147,6 +152,20 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 			d.mapping(fields, parent, key+".", it.Value(), decode)
 		}
 	}
+}
+
+// refuseReference reports whether n is an anchor, an alias, a merge key or a tag, and if so, records an error.
+func (d decoder) refuseReference(key string, n ast.Node) bool {
+	switch n.Type() {
+	case ast.AnchorType, ast.AliasType, ast.MergeKeyType, ast.TagType:
+		advice := "quote a value that starts with &, * or !"
+		if strings.HasPrefix(key, "queues") {
+			advice = "use policies to share settings among queues"
+		}
+		d.failAt(n, "%s: YAML anchors, aliases and tags are not supported; %s", cmp.Or(key, "configuration"), advice)
+		return true
+	}
+	return false
 }
 
 func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
@@ -180,7 +199,7 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	d.recordOrigin(key, n)
 	list, isList := n.(*ast.SequenceNode)
 	switch {
-	case n.Type() == ast.NullType:
+	case n.Type() == ast.NullType, d.refuseReference(key, n):
 	case f.Kind == kindObject:
 		v = allocate(v)
 		d.mapping(f.fields, key+".", "", n, func(f Field, n ast.Node) {
@@ -219,7 +238,7 @@ func (d decoder) parseText(f Field, v reflect.Value, n ast.Node) error {
 	}
 
 	err = f.parse(v, text)
-	if err != nil && d.redact {
+	if err != nil && d.redact && !f.isPath() {
 		return errors.New("invalid value")
 	}
 	return err
@@ -241,6 +260,9 @@ func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 		v.Set(reflect.MakeMap(f.typ))
 	}
 	for it := m.MapRange(); it.Next(); {
+		if d.refuseReference(key, it.Key()) {
+			continue
+		}
 		name := it.Key().GetToken().Value
 		item := reflect.New(f.typ.Elem()).Elem()
 		d.value(*f.elem, key+"."+name, item, it.Value())

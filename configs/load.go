@@ -182,8 +182,15 @@ func (b *builder) setOption(kv string) {
 		b.fail("--set %s: not of the form key=value", kv)
 		return
 	}
+	f, known := findField(b.fields, key)
+	for _, other := range b.fields {
+		if f.isFlat() && strings.Contains(strings.ReplaceAll(value, ", ", ","), ","+other.Key+"=") {
+			b.fail("--set: %s: the value includes %s; give each setting its own --set", key, other.Key)
+			return
+		}
+	}
 	b.set(key, value, "--set")
-	if f, ok := findField(b.fields, key); ok && f.secret && f.Flag == "" && f.holdsSecret(&b.out.Config) {
+	if known && f.secret && f.Flag == "" && f.holdsSecret(&b.out.Config) {
 		b.fail("--set: %s: other users can see a secret on the command line; use a secret file or %s", key, f.Env)
 	}
 }

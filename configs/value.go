@@ -190,6 +190,9 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 		if custom, ok := v.Addr().Interface().(textValue); ok {
 			return custom.UnmarshalText([]byte(text))
 		}
+		if err := CheckPath(text); err != nil && f.isPath() {
+			return err
+		}
 		parsed = text
 	case kindBool:
 		expected = "true or false"

@@ -154,14 +154,11 @@ func (a *activeMQConversion) run(std streams, file string, list []plugins.Plugin
 }
 
 func (a *activeMQConversion) convert(file string) (*activemq.Result, error) {
-	options := activemq.Options{Properties: map[string]string{}, Environ: os.Environ()}
-	for _, property := range a.properties {
-		name, value, ok := strings.Cut(property, "=")
-		if !ok {
-			return nil, errors.New("--property needs NAME=VALUE")
-		}
-		options.Properties[name] = value
+	properties, err := parsePairs("--property", a.properties)
+	if err != nil {
+		return nil, err
 	}
+	options := activemq.Options{Properties: properties, Environ: os.Environ()}
 	if a.clientCA != "" {
 		pem, err := textfile.ReadPEM(a.clientCA)
 		if err != nil {

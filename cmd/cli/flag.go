@@ -2,9 +2,13 @@ package cli
 
 import (
 	"errors"
+	"regexp"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
 )
@@ -38,3 +42,75 @@ func (d *durationFlag) Set(s string) error {
 
 // Type implements pflag.Value. The help shows the result as the placeholder for the flag's value.
 func (d *durationFlag) Type() string { return "duration" }
+
+var integerType = regexp.MustCompile(`^u?int\d*$`)
+
+// tightenFlags makes the integer flags of cmd and its subcommands decimal, and checks the flags that take a path.
+func tightenFlags(cmd *cobra.Command) {
+	tighten := func(f *pflag.Flag) {
+		placeholder, _ := pflag.UnquoteUsage(f)
+		switch kind := f.Value.Type(); {
+		case integerType.MatchString(kind):
+			f.Value = decimalFlag{f.Value}
+		case kind == "string" && (placeholder == "FILE" || placeholder == "DIR"):
+			f.Value = pathFlag{f.Value}
+		}
+	}
+	cmd.Flags().VisitAll(tighten)
+	cmd.PersistentFlags().VisitAll(tighten)
+	for _, sub := range cmd.Commands() {
+		tightenFlags(sub)
+	}
+}
+
+// decimalFlag is an integer flag for which 010 means 10. Package pflag would read that as octal.
+type decimalFlag struct{ pflag.Value }
+
+// Set implements pflag.Value.
+func (d decimalFlag) Set(s string) error {
+	n, err := strconv.ParseInt(s, 10, 64)
+	if err != nil {
+		return errors.New("not a whole number")
+	}
+	return d.Value.Set(strconv.FormatInt(n, 10))
+}
+
+// pathFlag refuses a path such as the one in --data=~/data, which shells do not expand.
+type pathFlag struct{ pflag.Value }
+
+// Set implements pflag.Value.
+func (p pathFlag) Set(s string) error {
+	if err := configs.CheckPath(s); err != nil {
+		return err
+	}
+	return p.Value.Set(s)
+}
+
+var (
+	// pairList matches an argument that is nothing but pairs, such as team=a,env=b.
+	pairList = regexp.MustCompile(`^[^=,]+=[^=,{\["]*(,[\w.:/-]+=[^=,]*)+$`)
+	// secondPair matches an argument whose value seems to include another pair. A value that is JSON, or that starts with a
+	// pair of its own as in subject=CN=ann,O=example, does not.
+	secondPair = regexp.MustCompile(`^[^=]+=[^={\["]*,\s*[\w.:/-]+=`)
+)
+
+// parsePairs parses NAME=VALUE arguments, and comma-separated lists of them. Any other comma is part of the value.
+func parsePairs(flag string, list []string) (map[string]string, error) {
+	out := map[string]string{}
+	for _, argument := range list {
+		pairs := []string{argument}
+		if pairList.MatchString(argument) {
+			pairs = strings.Split(argument, ",")
+		} else if secondPair.MatchString(argument) {
+			return nil, failf(exitUsage, "%s %q looks like several pairs; repeat the flag for each", flag, argument)
+		}
+		for _, pair := range pairs {
+			name, value, ok := strings.Cut(pair, "=")
+			if !ok || strings.TrimSpace(name) == "" {
+				return nil, failf(exitUsage, "%s %q is not of the form NAME=VALUE", flag, pair)
+			}
+			out[name] = value
+		}
+	}
+	return out, nil
+}

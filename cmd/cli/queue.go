@@ -299,19 +299,6 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// parsePairs parses NAME=VALUE arguments.
-func parsePairs(flag string, list []string) (map[string]string, error) {
-	out := map[string]string{}
-	for _, kv := range list {
-		name, value, ok := strings.Cut(kv, "=")
-		if !ok || name == "" {
-			return nil, failf(exitUsage, "%s %q is not of the form NAME=VALUE", flag, kv)
-		}
-		out[name] = value
-	}
-	return out, nil
-}
-
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 	remove := func(cmd *cobra.Command, name string) error {
 		return call(cmd.Context(), c, at(adminapi.DeleteQueue, name), nil, nil)

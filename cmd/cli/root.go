@@ -49,6 +49,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.SetCompletionCommandGroupID(otherCommands)
 	root.AddCommand(newConnectingTopic())
 	addAliases(root)
+	tightenFlags(root)
 	return root
 }
 

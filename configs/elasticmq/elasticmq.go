@@ -415,6 +415,11 @@ func (m *importer) autoCreate(v *hocon.Value) {
 
 func (m *importer) readQueues(v *hocon.Value) {
 	m.each(v, "queues", func(name string, v *hocon.Value) bool {
+		if v.Kind() == hocon.Object && v.Get("fifo") != nil && v.Get("fifo").Kind() == hocon.Object {
+			m.fail("import: %s: queues.%s: an unquoted dot separates keys; write the name in quotes, as %q",
+				v.Get("fifo").Pos(), name+fifoSuffix, name+fifoSuffix)
+			return true
+		}
 		q := configs.Queue{Name: name}
 		m.queue(&q, "queues."+name, v)
 		if q.FIFO != nil && *q.FIFO && !q.IsFIFO() {

@@ -68,7 +68,12 @@ func (d definitionFiles) importFile(
 
 // plan validates the file, and returns the entries that it changes.
 func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, error) {
-	if err := im.text.decode(&im.file); err != nil {
+	err := im.text.decode(&im.file)
+	if err != nil && isRabbitMQExport(im.text) {
+		return nil, fmt.Errorf("%w: this file has RabbitMQ's definitions, which cannot be imported; "+
+			"use a file from 'broker definitions export'", errBadRequest)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if im.file.Version != definitionsVersion {
@@ -99,6 +104,19 @@ func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, err
 		im.out.Changes = append(im.out.Changes, im.describe(e))
 	}
 	return changes, nil
+}
+
+// isRabbitMQExport reports whether a file has a member that only RabbitMQ's definitions have.
+func isRabbitMQExport(text []byte) bool {
+	var file struct {
+		Version   string     `json:"rabbit_version"`
+		Hosts     []struct{} `json:"vhosts"`
+		Exchanges []struct{} `json:"exchanges"`
+	}
+	if json.Unmarshal(text, &file) != nil {
+		return false
+	}
+	return file.Version != "" || file.Hosts != nil || file.Exchanges != nil
 }
 
 // begin applies the part of the import that it can undo if the broker refuses a queue or a binding.

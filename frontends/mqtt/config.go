@@ -19,7 +19,7 @@ type Config struct {
 	SessionExpiry  time.Duration `yaml:"session_expiry" min:"0s" max:"8784h" zero:"unlimited" doc:"Maximum time that an offline session and its messages are kept. Persistent MQTT 3 sessions always use this value."`
 	MaxKeepAlive   time.Duration `yaml:"max_keep_alive" min:"0s" max:"65535s" zero:"unlimited" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK."`
 	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topics to hide from MQTT topic subscriptions, given as filters such as internal/#. A subscription that matches only hidden topics is refused."`
-	ImportRetained string        `yaml:"import_retained" doc:"Path of a mosquitto.db from which to copy the retained messages, once, before the first client is served. A missing file is ignored, and so is the file if the broker already has retained messages. The file is never changed."`
+	ImportRetained string        `yaml:"import_retained" path:"true" doc:"Path of a mosquitto.db from which to copy the retained messages, once, before the first client is served. A missing file is ignored, and so is the file if the broker already has retained messages. The file is never changed."`
 }
 
 func defaultConfig() Config {

@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"maps"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+func TestIntegerFlagsAreDecimal(t *testing.T) {
+	var visit func(*cobra.Command)
+	visit = func(cmd *cobra.Command) {
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			if f.Value.Set("010") == nil && f.Value.String() == "8" {
+				t.Errorf("%s --%s reads 010 as 8", cmd.CommandPath(), f.Name)
+			}
+		})
+		for _, sub := range cmd.Commands() {
+			visit(sub)
+		}
+	}
+	visit(newRootCommand(streams{}, nil))
+}
+
+func TestCommasInPairs(t *testing.T) {
+	for argument, want := range map[string]map[string]string{
+		"team=a,env=b":          {"team": "a", "env": "b"},
+		"list=a,b, c":           {"list": "a,b, c"},
+		"subject=CN=ann,O=b":    {"subject": "CN=ann,O=b"},
+		`json={"a":"b,c=d"}`:    {"json": `{"a":"b,c=d"}`},
+		"url=http://h/?a=1,b=2": {"url": "http://h/?a=1,b=2"},
+		"team=a, env=b":         nil,
+		"team=a,b,env=c":        nil,
+		"=a":                    nil,
+		" =a":                   nil,
+	} {
+		got, err := parsePairs("--tags", []string{argument})
+		if !maps.Equal(got, want) || (err != nil) != (want == nil) {
+			t.Errorf("%s: got %v and the error %v, want %v", argument, got, err, want)
+		}
+	}
+}
