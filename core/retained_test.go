@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/usertest"
 )
@@ -69,7 +70,7 @@ func TestRetainedPublishMarksItsMessage(t *testing.T) {
 
 func TestRetainedPublishWithoutRoomForTheMarkIsRefused(t *testing.T) {
 	withService(t, func(n *serviceNode) {
-		m := core.Message{Body: []byte("m"), Attributes: slices.Repeat([]core.Attribute{{Name: "a"}}, core.MaxAttributes)}
+		m := core.Message{Body: []byte("m"), Attributes: slices.Repeat([]core.Attribute{{Kind: core.AttributeProperty, Name: "a"}}, message.MaxStoredAttributes)}
 		p := core.TopicPublish{Topic: "a", Messages: []core.Message{m}, Retain: true}
 		if _, err := n.client.PublishTopic(n.t.Context(), p, nil); !errors.Is(err, core.ErrTooLarge) {
 			t.Errorf("got %v, want ErrTooLarge", err)

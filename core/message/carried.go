@@ -182,9 +182,9 @@ func DecodeCarried(b []byte) (Carried, error) {
 		m.Imported.Source = string(r.Bytes())
 	}
 	count := r.Uvarint()
-	if count > MaxAttributes {
+	if count > MaxStoredAttributes {
 		return Carried{}, fmt.Errorf("%w: %d attributes exceed the limit of %d",
-			ErrInvalidCarried, count, MaxAttributes)
+			ErrInvalidCarried, count, MaxStoredAttributes)
 	}
 	s.attributes = r.Rest
 	s.attributeCount = int(count)

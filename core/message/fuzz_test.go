@@ -66,8 +66,8 @@ func FuzzDecodeRecord(f *testing.F) {
 			return
 		}
 		attributes := attributesOf(&s)
-		if len(attributes) != s.attributeCount || len(attributes) > MaxAttributes {
-			t.Fatalf("decoded %d attributes and attributeCount is %d, want equal counts within MaxAttributes", len(attributes), s.attributeCount)
+		if len(attributes) != s.attributeCount || len(attributes) > MaxStoredAttributes {
+			t.Fatalf("decoded %d attributes and attributeCount is %d, want equal counts within MaxStoredAttributes", len(attributes), s.attributeCount)
 		}
 		if n := len(s.Group) + len(s.DedupID) + len(s.ContentType) + len(s.Body); n > len(rec) {
 			t.Fatalf("decoded fields total %d bytes, but the record has only %d", n, len(rec))
@@ -140,7 +140,7 @@ func FuzzMessageRecord(f *testing.F) {
 }
 
 func TestRecordWithTooManyAttributesIsRefused(t *testing.T) {
-	m := Message{Attributes: make([]Attribute, MaxAttributes+1), Body: []byte("body")}
+	m := Message{Attributes: make([]Attribute, MaxStoredAttributes+1), Body: []byte("body")}
 	var s Stored
 	err := Decode(AppendRecord(nil, &m, ID{1}, 0, 0, 0), &s)
 	if !errors.Is(err, change.ErrCorrupt) {

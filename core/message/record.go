@@ -104,6 +104,20 @@ func (m *Message) SizeBytes() int {
 	return n
 }
 
+// CountedAttributes returns the number of attributes that the application has named, which MaxAttributes limits.
+func (m *Message) CountedAttributes() (n int) {
+	for i := range m.Attributes {
+		switch a := &m.Attributes[i]; a.Name {
+		case HeaderCorrelationID, HeaderReplyTo, HeaderType, HeaderGroupSeq, HeaderJMSUserID:
+		default:
+			if a.Kind == AttributeUser || a.Name == EncodedProperty {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 // MaxRecordBytes returns an upper bound on the size of m once it is encoded. The argument must be m.CountedBytes().
 func (m *Message) MaxRecordBytes(counted int) int {
 	if m.Imported != nil {
@@ -463,7 +477,7 @@ func Decode(rec []byte, s *Stored) error {
 	if rec[1]&recordAttributes != 0 {
 		count = r.Uvarint()
 	}
-	if count > MaxAttributes {
+	if count > MaxStoredAttributes {
 		return fmt.Errorf("message record has too many attributes (%d): %w", count, change.ErrCorrupt)
 	}
 	s.attributeCount = int(count)

@@ -11,6 +11,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
@@ -90,7 +91,7 @@ var requestChecks = json.JoinUnmarshalers(
 	limitList[adminapi.NewMessage](maxMessages, fmt.Errorf("too many messages, want 1 to %d", maxMessages)),
 	limitList[adminapi.Settlement](maxMessages, fmt.Errorf("too many settlements, want 1 to %d", maxMessages)),
 	limitList[adminapi.Attribute](core.MaxAttributes, errTooManyAttributes),
-	limitList[adminapi.ExportedAttribute](core.MaxAttributes, errTooManyAttributes))
+	limitList[adminapi.ExportedAttribute](message.MaxStoredAttributes, errTooManyAttributes))
 
 var errTooManyAttributes = fmt.Errorf("%w: a message can have at most %d attributes", core.ErrTooLarge, core.MaxAttributes)
 

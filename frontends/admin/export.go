@@ -156,7 +156,7 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 	case !isAdmin && a.client.ReservedQueue(source): // a redrive would put it into a client's session
 		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter",
 			core.ErrForbidden, source)
-	case len(m.Attributes) > core.MaxAttributes:
+	case len(m.Attributes) > message.MaxStoredAttributes:
 		return nil // the core refuses it
 	}
 	var stored core.Stored
@@ -277,7 +277,7 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 
 	out.Attributes = make([]core.Attribute, len(m.Attributes))
 	for i, attribute := range m.Attributes {
-		out.Attributes[i], err = importedAttribute(attribute, m.Protocol == "")
+		out.Attributes[i], err = importedAttribute(attribute, m.Protocol)
 		if err != nil {
 			return out, err
 		}
@@ -287,14 +287,17 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 
 // importedAttribute converts x to the core's type. A user attribute of a message that no protocol has published must follow
 // the rules for new messages.
-func importedAttribute(x adminapi.ExportedAttribute, isNew bool) (core.Attribute, error) {
+func importedAttribute(x adminapi.ExportedAttribute, protocol string) (core.Attribute, error) {
 	kind, err := parseEnum[core.AttributeKind]("kind", x.Kind, attributeKindNames)
 	switch {
 	case err != nil:
 		return core.Attribute{}, fmt.Errorf(
 			"%w: attribute %.100q has invalid kind %.100q: use system or property, or omit it",
 			core.ErrInvalidArgument, x.Name, x.Kind)
-	case isNew && kind == core.AttributeUser, x.Value != "" && x.ValueBase64 != nil:
+	case x.Name == "" && (kind != core.AttributeUser || protocol != originNames[core.OriginMQTT]):
+		// MQTT allows a user property without a name, so an export can have one.
+		return core.Attribute{}, fmt.Errorf("%w: attribute name is required", core.ErrInvalidArgument)
+	case protocol == "" && kind == core.AttributeUser, x.Value != "" && x.ValueBase64 != nil:
 		return coreAttribute(adminapi.Attribute{
 			Name: string(x.Name), Type: string(x.Type), Value: x.Value, ValueBase64: x.ValueBase64,
 		})

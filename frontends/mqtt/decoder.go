@@ -110,11 +110,11 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	}
 	if p.Users > 0 {
 		p.EachUser(func(name, value []byte) {
-			if len(a) <= core.MaxAttributes { // one too many is enough for the core to refuse the message
+			if len(a) <= message.MaxStoredAttributes { // one too many is enough for the core to refuse the message
 				a = append(a, userProperty(string(name), value))
 			}
 		})
-		if len(a) <= core.MaxAttributes {
+		if len(a) <= message.MaxStoredAttributes {
 			a = message.RestoreBase64(a)
 		}
 	}

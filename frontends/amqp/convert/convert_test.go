@@ -108,6 +108,28 @@ func TestWhatOtherProtocolsSee(t *testing.T) {
 	}
 }
 
+func TestHeadersDoNotCountAsProperties(t *testing.T) {
+	text := amqptest.String
+	headers := amqptest.Described(wire.TypeProperties, amqptest.List(nil, nil, nil, text("subject"), text("replies"), text("id")))
+	var pairs []wire.Value
+	for i := range core.MaxAttributes + 1 {
+		pairs = append(pairs, text(fmt.Sprint("p", i+1)), text("v"))
+	}
+	withProperties := func(n int) (core.Message, error) {
+		return toCore(amqptest.Text("body", headers, amqptest.Described(wire.TypeApplicationProperties, wire.Map(pairs[:2*n]...))))
+	}
+	m, err := withProperties(core.MaxAttributes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := deliverer(t)(m); got == nil || !bytes.Contains(got.Payload, []byte("p256")) {
+		t.Error("the last property was not delivered")
+	}
+	if _, err := withProperties(core.MaxAttributes + 1); !errors.Is(err, core.ErrTooLarge) {
+		t.Errorf("got %v for one more, want ErrTooLarge", err)
+	}
+}
+
 func TestInvalidMessages(t *testing.T) {
 	section, value := amqptest.Described, amqptest.Described(wire.TypeValue, amqptest.String("a"))
 	for name, tc := range map[string]struct {

@@ -174,7 +174,7 @@ func (s *Sections) unwrapSTOMPReplyTo() {
 // out RabbitMQ's own annotations.
 func (s *Sections) appendRabbitHeaders(attributes []core.Attribute) []core.Attribute {
 	e := s.annotations.Elements(wire.CodeMap)
-	for e.Left > 0 && e.Err == nil && len(attributes) <= core.MaxAttributes {
+	for e.Left > 0 && e.Err == nil && len(attributes) <= message.MaxStoredAttributes {
 		name := string(e.Next().Content())
 		v := e.Next()
 		own := name == annotationRabbitType || name == "x-exchange" || name == "x-routing-key" ||

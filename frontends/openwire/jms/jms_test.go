@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/zlib"
 	"errors"
+	"fmt"
 	"math"
 	"reflect"
 	"slices"
@@ -199,6 +200,29 @@ func FuzzToCore(f *testing.F) {
 			t.Errorf("the content changed from %q to %q", first.Content, second.Content)
 		}
 	})
+}
+
+func TestHeadersDoNotCountAsProperties(t *testing.T) {
+	var properties wire.Map
+	for i := range core.MaxAttributes {
+		properties = append(properties, wire.Property{Name: fmt.Sprint("p", i), Value: "v"})
+	}
+	m := wire.Message{Properties: encode(properties), CorrelationID: "c", JMSType: "t", GroupSequence: 1}
+	if got, err := wire.DecodeMap(receive(send(t, m, Options{})).Properties); len(got) != core.MaxAttributes {
+		t.Errorf("got %d properties and the error %v, want %d", len(got), err, core.MaxAttributes)
+	}
+	m.Properties = encode(append(properties, wire.Property{Name: "more", Value: "v"}))
+	if _, err := ToCore(&m, Options{}); !errors.Is(err, core.ErrTooLarge) {
+		t.Errorf("got %v for one more, want ErrTooLarge", err)
+	}
+}
+
+func TestPropertyWithoutANameIsHiddenFromOtherProtocols(t *testing.T) {
+	for a := range send(t, wire.Message{Properties: one("", "v")}, Options{}).Attributes {
+		if a.Name == "" {
+			t.Errorf("got the attribute %+v", a)
+		}
+	}
 }
 
 func TestPropertiesThatAreNotStoredAreAlsoLimited(t *testing.T) {

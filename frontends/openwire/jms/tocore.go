@@ -97,8 +97,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		Private:     p.append(privateBuffer[:0]),
 	}
 	if len(properties) > 2*core.MaxAttributes { // scheduling properties are not stored, so the check below misses them
-		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
-			core.ErrTooLarge, core.MaxAttributes)
+		return core.Message{}, fmt.Errorf("%w: more than %d properties", core.ErrTooLarge, core.MaxAttributes)
 	}
 	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
@@ -109,10 +108,9 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		if err := addProperty(&out, repeat, property, o.Now); err != nil {
 			return core.Message{}, err
 		}
-		if len(out.Attributes) > core.MaxAttributes {
-			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
-				core.ErrTooLarge, core.MaxAttributes)
-		}
+	}
+	if len(out.Attributes) > message.MaxStoredAttributes || out.CountedAttributes() > core.MaxAttributes {
+		return core.Message{}, fmt.Errorf("%w: more than %d properties", core.ErrTooLarge, core.MaxAttributes)
 	}
 	if err := repeat.Start(&out); err != nil {
 		return core.Message{}, err
@@ -155,7 +153,7 @@ func addProperty(out *core.Message, repeat *destination.Repeat, p wire.Property,
 		return err
 	}
 	a, ok := destination.PropertyAttribute(p.Name, p.Value)
-	if !ok {
+	if !ok || p.Name == "" {
 		// Other protocols get a null, char, map or list value at most through package transcode.
 		a = core.Attribute{
 			Kind: core.AttributeSystem,
