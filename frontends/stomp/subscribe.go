@@ -2,7 +2,9 @@ package stomp
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,10 +49,11 @@ type subscription struct {
 	destination string // if set, replaces the destination header of every MESSAGE
 	subscribed  string // the SUBSCRIBE frame's destination, spelled as MESSAGE frames spell it
 	mode        ackMode
-	frameBytes  int   // size of the SUBSCRIBE headers, which the subscription keeps in memory
-	maxMessages int   // prefetch limit in messages
-	maxBytes    int64 // prefetch limit in body bytes
-	ackTimeout  int64 // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
+	digest      [sha256.Size]byte // of the SUBSCRIBE headers; see digestOf
+	frameBytes  int               // size of the SUBSCRIBE headers, which the subscription keeps in memory
+	maxMessages int               // prefetch limit in messages
+	maxBytes    int64             // prefetch limit in body bytes
+	ackTimeout  int64             // time that the client has to acknowledge a message, in milliseconds; 0 means no limit
 
 	request     dest.SubscribeOptions // what SUBSCRIBE asked for
 	args        *queueArguments       // settings for the queue, used only if this subscription creates it
@@ -102,6 +105,10 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		s.key = "/" + text // STOMP 1.0 allows omitting the ID, so identify the subscription by destination
 	case len(s.id) > maxIDBytes:
 		return invalidHeader("id", s.id, "at most 1024 bytes long")
+	}
+	s.digest = digestOf(f)
+	if c.acceptRepeated(s, f.Get("receipt")) {
+		return nil
 	}
 	bad = s.parseOptions(f)
 	if bad == nil {
@@ -206,6 +213,34 @@ func (s *subscription) makePrivate() {
 	// An exclusive consumer does not survive a broker restart. If a restart leaves the queue behind, have it deleted
 	// almost immediately.
 	s.args.orphanExpiry = time.Millisecond
+}
+
+// digestOf returns a hash of the headers that apply, except the receipt. Their order does not matter.
+func digestOf(f *frame.Frame) [sha256.Size]byte {
+	var headers []string
+	for i, h := range f.Headers {
+		if h.Name != "receipt" && !f.Repeats(i) {
+			headers = append(headers, fmt.Sprintf("%q%q", h.Name, h.Value))
+		}
+	}
+	slices.Sort(headers)
+	return sha256.Sum256([]byte(strings.Join(headers, "")))
+}
+
+// acceptRepeated reports whether an identical subscription is running, and if so, sends the receipt. Perl's Net::Stomp
+// repeats SUBSCRIBE if it loses a connection while it is reconnecting.
+func (c *conn) acceptRepeated(s *subscription, receipt string) bool {
+	c.Lock()
+	defer c.Unlock()
+	running := c.subs[s.key]
+	if running == nil || running.digest != s.digest {
+		return false
+	}
+	if running.done || running.request.Browse { // the client would wait in vain for the messages
+		return false
+	}
+	c.replyLocked(reply{receipt: receipt})
+	return true
 }
 
 // checkNewSubscription fails if the subscription's ID is already in use, or if the connection already has
