@@ -54,7 +54,7 @@ func (k *checker) admin(a Admin) {
 	seen := map[Secret]bool{}
 	for _, t := range a.Tokens {
 		if !slices.Contains([]string{"monitor", "operator", "admin"}, t.Role) {
-			k.fail("admin.tokens", "token %q needs a role: monitor, operator or admin; "+
+			k.fail("admin.tokens", "token %q needs a role: add the line 'role: monitor', 'role: operator' or 'role: admin' to it; "+
 				"admin.roles does not apply to tokens", t.Name)
 		}
 		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })
