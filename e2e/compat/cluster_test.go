@@ -22,7 +22,7 @@ import (
 const clusterSecret = "the secret of the stored clusters"
 
 // A backend is a place for the replication log. Its archive has each node's data directory, facts.json and, for a
-// database, log.sql.
+// database, log.sql. Those of the revisions before v0.1.0 also have the cluster's backup.tar.
 type backend struct {
 	name  string
 	start func(*testing.T) *database // returns nil for the embedded log
@@ -58,12 +58,11 @@ func TestReleasedMariaDBLogIsReadable(t *testing.T) {
 func (b backend) verify(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, b.name, func(t *testing.T, dir, _ string) {
-		f, db := readFacts(t, dir), b.start(t)
-		if db != nil {
-			dump, err := os.ReadFile(filepath.Join(dir, "log.sql"))
-			check(t, err)
-			db.exec(string(dump))
+		if hasJetStreamLog(dir) {
+			verifyRefusal(t, dir)
+			return
 		}
+		f, db := readFacts(t, dir), b.load(t, dir)
 		shard := startCluster(t, db, func(m *harness.Member) { check(t, os.Rename(filepath.Join(dir, m.Name), m.Dir)) })
 		primary := shard.Primary()
 		harness.CLI(t, primary.Node, "cluster", "verify")
@@ -76,6 +75,49 @@ func (b backend) verify(t *testing.T) {
 			t.Errorf("the standby copied a snapshot instead of applying the stored log:\n%s", log)
 		}
 	})
+}
+
+// load starts the backend's database, if it has one, with the dump in dir.
+func (b backend) load(t *testing.T, dir string) *database {
+	db := b.start(t)
+	if db != nil {
+		dump, err := os.ReadFile(filepath.Join(dir, "log.sql"))
+		check(t, err)
+		db.exec(string(dump))
+	}
+	return db
+}
+
+func TestReleasedClusterBackupsRestore(t *testing.T) {
+	tier.Integration(t)
+	embedded().verifyBackup(t)
+}
+
+func TestReleasedPostgresBackupsRestore(t *testing.T) {
+	tier.Integration(t)
+	postgres().verifyBackup(t)
+}
+
+func TestReleasedMariaDBBackupsRestore(t *testing.T) {
+	tier.Slow(t)
+	mariaDB().verifyBackup(t)
+}
+
+// verifyBackup restores the backup that a cluster made just before it was killed, into empty directories and an empty database.
+func (b backend) verifyBackup(t *testing.T) {
+	t.Parallel()
+	for _, revision := range []string{"c8b35460", "b7ea8a58", "8aa821c1", "6510d2af", "82da79be"} {
+		t.Run(revision, func(t *testing.T) {
+			t.Parallel()
+			dir := unpack(t, filepath.Join("testdata", revision, b.name+".zip"))
+			shard := startCluster(t, b.start(t), func(m *harness.Member) {
+				if m.Index() == 0 {
+					runOffline(t, "restore", filepath.Join(dir, "backup.tar"), "--data", m.Dir, "--node", m.Name)
+				}
+			})
+			verify(t, shard.Primary().Node, readFacts(t, dir))
+		})
+	}
 }
 
 // startFromSeed starts a cluster from a restored store that has message groups.

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
@@ -34,22 +35,29 @@ type facts struct {
 	Standby         string   `json:",omitempty"` // the broker that has yet to apply the end of the log
 }
 
-// currentEdition rises whenever TestFreeze stores more, so that new checks can skip the files of earlier releases.
-const currentEdition = 1
+// currentEdition rises whenever TestFreeze stores more, so that new checks can skip the files of earlier releases. Edition 1
+// adds the data of fillGroups and fillSite, and edition 2 that of fillWorker and fillUserKey.
+const currentEdition = 2
+
+// interimFolder holds the files of commits between releases. The basic tier skips them.
+const interimFolder = "interim"
 
 // eachVersion runs a parallel subtest for every version that has the named archive. It passes the unpacked files, and the
 // version's folder.
 func eachVersion(t *testing.T, archive string, test func(t *testing.T, dir, folder string)) {
-	names, err := filepath.Glob(filepath.Join("testdata", "*", archive+".zip"))
-	if len(names) == 0 {
-		t.Fatalf("no version has %s.zip: %v", archive, err)
-	}
-	for _, name := range names {
-		folder := filepath.Dir(name)
-		t.Run(filepath.Base(folder)+"/"+archive, func(t *testing.T) {
-			t.Parallel()
-			test(t, unpack(t, name), folder)
-		})
+	patterns := tier.Size(t, []string{"*"}, []string{"*", filepath.Join(interimFolder, "*")})
+	for _, pattern := range patterns {
+		names, err := filepath.Glob(filepath.Join("testdata", pattern, archive+".zip"))
+		if len(names) == 0 {
+			t.Fatalf("no folder %s has %s.zip: %v", pattern, archive, err)
+		}
+		for _, name := range names {
+			folder := filepath.Dir(name)
+			t.Run(filepath.Base(folder)+"/"+archive, func(t *testing.T) {
+				t.Parallel()
+				test(t, unpack(t, name), folder)
+			})
+		}
 	}
 }
 
@@ -66,9 +74,28 @@ func TestReleasedDataIsReadable(t *testing.T) {
 	eachVersion(t, "backup", func(t *testing.T, dir, folder string) {
 		data, f := filepath.Join(t.TempDir(), "data"), readFacts(t, folder)
 		runOffline(t, "restore", filepath.Join(dir, "backup.tar"), "--data", data)
-		check(t, os.WriteFile(filepath.Join(data, "definitions.key"), f.DefinitionsKey, 0o600))
+		if f.DefinitionsKey != nil {
+			check(t, os.WriteFile(filepath.Join(data, "definitions.key"), f.DefinitionsKey, 0o600))
+		}
 		verifyStandalone(t, data, f)
 	})
+}
+
+func TestReleasedDefinitionsCanBeImported(t *testing.T) {
+	t.Parallel()
+	names, err := filepath.Glob(filepath.Join("testdata", "*", "definitions.json"))
+	if len(names) == 0 {
+		t.Fatalf("no version has definitions.json: %v", err)
+	}
+	for _, name := range names {
+		t.Run(filepath.Base(filepath.Dir(name)), func(t *testing.T) {
+			t.Parallel()
+			n := harness.StartNode(t, "--data", t.TempDir())
+			harness.CLI(t, n, "definitions", "import", name, "--yes")
+			contains(t, harness.CLI(t, n, "queue", "show", "orders", "-o", "json"), `"visibility_timeout": "12h"`)
+			contains(t, harness.CLI(t, n, "user", "quota", "ls"), " 77 ")
+		})
+	}
 }
 
 func verifyStandalone(t *testing.T, data string, f *facts) {
@@ -79,10 +106,14 @@ func verifyStandalone(t *testing.T, data string, f *facts) {
 func verify(t *testing.T, n *harness.Node, f *facts) {
 	verifyQueues(t, n, f)
 	verifyTopics(t, n, f)
-	verifyGroups(t, n)
-	verifySite(t, n)
-	verifyWorker(t, n)
-	verifyUserKey(t, n)
+	if f.Edition >= 1 {
+		verifyGroups(t, n)
+		verifySite(t, n)
+	}
+	if f.Edition >= 2 {
+		verifyWorker(t, n)
+		verifyUserKey(t, n)
+	}
 	metrics := scrape(t, n)
 	for _, metric := range f.Metrics {
 		if !slices.Contains(metrics, metric) {
@@ -93,6 +124,7 @@ func verify(t *testing.T, n *harness.Node, f *facts) {
 
 func verifyQueues(t *testing.T, n *harness.Node, f *facts) {
 	contains(t, harness.CLI(t, n, "queue", "show", "orders"), "billing")
+	contains(t, harness.CLI(t, n, "queue", "show", "urgent", "-o", "json"), `"retention": "unlimited"`)
 	sqs := harness.DialSQS(t, n)
 	attribute := func(queue, name string) string { return sqs.Attributes(t, queueURL(queue))[name] }
 	contains(t, attribute("failing", "RedrivePolicy"), harness.QueueARN+"dead")

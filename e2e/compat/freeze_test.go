@@ -65,6 +65,8 @@ func freezeStandalone(t *testing.T, folder string) {
 	dialWorker(t, n)
 	harness.CLI(t, n, "backup", "download", filepath.Join(backup, "backup.tar"))
 	pack(t, backup, filepath.Join(folder, "backup.zip"))
+	exported := harness.CLI(t, n, "definitions", "export")
+	check(t, os.WriteFile(filepath.Join(folder, "definitions.json"), []byte(exported), 0o644))
 	var err error
 	f.DefinitionsKey, err = os.ReadFile(filepath.Join(data, "definitions.key"))
 	check(t, err)

@@ -13,11 +13,19 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// The archive jetstream.zip has the data directories of a killed cluster whose embedded log was a NATS JetStream stream.
-// TestFreeze cannot create it again.
+// hasJetStreamLog reports whether the nodes in dir kept their embedded log in NATS JetStream.
+func hasJetStreamLog(dir string) bool {
+	found, _ := filepath.Glob(filepath.Join(dir, "a0", "*", "jetstream")) // the pattern is valid
+	return len(found) > 0
+}
+
 func TestJetStreamLogIsRefusedAndLeftUntouched(t *testing.T) {
 	t.Parallel()
-	dir := unpack(t, filepath.Join("testdata", "jetstream.zip"))
+	verifyRefusal(t, unpack(t, filepath.Join("testdata", "82da79be", "cluster.zip")))
+}
+
+// verifyRefusal checks that each node of shard 0 names the steps of the migration, and changes nothing.
+func verifyRefusal(t *testing.T, dir string) {
 	secret := secretFile(t, clusterSecret)
 	for node, role := range map[string]string{"a0": "--witness=false", "b0": "--witness=false", "w0": "--witness"} {
 		t.Run(node, func(t *testing.T) {

@@ -10,9 +10,12 @@ import (
 
 func TestReleasedSessionsAndGroupsHaveNoDefaultLimit(t *testing.T) {
 	t.Parallel()
-	eachVersion(t, "data", func(t *testing.T, dir, _ string) {
+	eachVersion(t, "data", func(t *testing.T, dir, folder string) {
 		n := start(t, dir)
-		queues := []string{"mqtt/device", "share/workers/tasks/#"}
+		queues := []string{"mqtt/device"}
+		if readFacts(t, folder).Edition >= 2 {
+			queues = append(queues, "share/workers/tasks/#")
+		}
 		wantLimits := func(messages, size string) {
 			t.Helper()
 			for _, name := range queues {

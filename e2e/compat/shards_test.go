@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -72,40 +73,72 @@ func TestReleasedShardsAreReadable(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
 	eachVersion(t, "shards", func(t *testing.T, dir, _ string) {
+		if hasJetStreamLog(dir) {
+			verifyRefusal(t, dir)
+			verifyShardBackups(t, dir)
+			return
+		}
 		c := startShards(t, func(m *harness.Member) { check(t, os.Rename(filepath.Join(dir, m.Name), m.Dir)) })
 		home, other := c.Shards[0].Primary().Node, c.Shards[1].Primary().Node
-		sqs := harness.DialSQS(t, home)
-
-		equal(t, harness.DialSQS(t, other).Attributes(t, queueURL("jobs"))["VisibilityTimeout"], "4620")
-		equal(t, receiveSorted(t, other, "jobs", 2), "on-0 on-1")
-		verifyMove(t, home)
-
-		check(t, sqs.Delete(queueURL("far"), readFacts(t, dir).ReceiptHandle))
-		equal(t, strings.Contains(harness.CLI(t, home, "queue", "peek", "far", "-o", "json"), `"body"`), false)
+		awaitMove(t, home)
+		verifyShards(t, home, other, readFacts(t, dir))
 
 		// A partition that had outlived the deletion would pass its message to the new queue.
 		check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
 			return command(t, "queue", "create", "deleted", "--shards", "1", "--admin", "http://"+home.Admin).Run() == nil, nil
 		}))
 		receive(t, harness.DialSQS(t, other), "deleted", 10)
-
-		// Each group must stay on its shard, where the old message in flight blocks the new one.
-		sendToGroups(t, other, "new")
-		equal(t, receiveSorted(t, home, "orders.fifo", shardedGroups), strings.TrimSpace(strings.Repeat("old ", shardedGroups)))
-		receive(t, sqs, "orders.fifo", 10)
 	})
 }
 
-// verifyMove waits for the stored task to end, and moves what it has left. The task fails if the files are older than
-// core.MaxMoveTime.
-func verifyMove(t *testing.T, n *harness.Node) {
+// verifyShardBackups restores the backups that the shards made before the move and the deletion began.
+func verifyShardBackups(t *testing.T, dir string) {
+	backups := map[string]string{"a0": "backup-0.tar", "a1": "backup-1.tar"}
+	c := startShards(t, func(m *harness.Member) {
+		if name, ok := backups[m.Name]; ok {
+			runOffline(t, "restore", filepath.Join(dir, name), "--data", m.Dir, "--node", m.Name)
+		}
+	})
+	home, other := c.Shards[0].Primary().Node, c.Shards[1].Primary().Node
+
+	// Shard 0's backup is the later one. If it has heard from shard 1 in between, that shard is suspended.
+	check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
+		resume := []string{"shard", "resume", "1", "--admin", "http://" + home.Admin}
+		preview, _ := command(t, resume...).CombinedOutput() // fails, whether or not the shard is suspended
+		if id := regexp.MustCompile(`--preview (\w+)`).FindSubmatch(preview); id != nil {
+			runOffline(t, append(resume, "--yes", "--preview", string(id[1]))...)
+		}
+		return command(t, "queue", "peek", "far", "--admin", "http://"+home.Admin).Run() == nil, nil
+	}))
+	verifyShards(t, home, other, readFacts(t, dir))
+}
+
+func verifyShards(t *testing.T, home, other *harness.Node, f *facts) {
+	sqs := harness.DialSQS(t, home)
+	if f.Edition >= 2 { // before, the API could not override a file's policy
+		equal(t, harness.DialSQS(t, other).Attributes(t, queueURL("jobs"))["VisibilityTimeout"], "4620")
+	}
+	equal(t, receiveSorted(t, other, "jobs", 2), "on-0 on-1")
+
+	harness.CLI(t, home, "queue", "move", "source", "target", "--yes", "--wait")
+	equal(t, receiveSorted(t, home, "target", movedMessages), "0 1 2 3")
+	receive(t, sqs, "target", 10)
+
+	check(t, sqs.Delete(queueURL("far"), f.ReceiptHandle))
+	equal(t, strings.Contains(harness.CLI(t, home, "queue", "peek", "far", "-o", "json"), `"body"`), false)
+
+	// Each group must stay on its shard, where the old message in flight blocks the new one.
+	sendToGroups(t, other, "new")
+	equal(t, receiveSorted(t, home, "orders.fifo", shardedGroups), strings.TrimSpace(strings.Repeat("old ", shardedGroups)))
+	receive(t, sqs, "orders.fifo", 10)
+}
+
+// awaitMove waits for the stored task to end. It fails if the files are older than core.MaxMoveTime.
+func awaitMove(t *testing.T, n *harness.Node) {
 	check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
 		tasks := harness.CLI(t, n, "task", "ls", "source")
 		return strings.Contains(tasks, "completed") || strings.Contains(tasks, "failed"), nil
 	}))
-	harness.CLI(t, n, "queue", "move", "source", "target", "--yes", "--wait")
-	equal(t, receiveSorted(t, n, "target", movedMessages), "0 1 2 3")
-	receive(t, harness.DialSQS(t, n), "target", 10)
 }
 
 func sendToGroups(t *testing.T, n *harness.Node, body string) {

@@ -4,6 +4,7 @@ package compat
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
@@ -18,6 +19,30 @@ func TestPostgresRestoresEveryKindOfState(t *testing.T) {
 func TestMariaDBRestoresEveryKindOfState(t *testing.T) {
 	tier.Slow(t)
 	mariaDB().verifyWipe(t)
+}
+
+func TestPostgresThatHeldOnlyALogComesToHoldAllData(t *testing.T) {
+	tier.Integration(t)
+	postgres().verifyWipeAfterUpgrade(t)
+}
+
+func TestMariaDBThatHeldOnlyALogComesToHoldAllData(t *testing.T) {
+	tier.Slow(t)
+	mariaDB().verifyWipeAfterUpgrade(t)
+}
+
+// verifyWipeAfterUpgrade erases both brokers once they have upgraded tables that predate checkpoints.
+func (b backend) verifyWipeAfterUpgrade(t *testing.T) {
+	t.Parallel()
+	dir := unpack(t, filepath.Join("testdata", "6510d2af", b.name+".zip"))
+	shard := startCluster(t, b.load(t, dir), func(m *harness.Member) {
+		check(t, os.Rename(filepath.Join(dir, m.Name), m.Dir))
+	})
+	check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
+		s, err := shard.Primary().Status()
+		return s.Log.HoldsAllData != nil && *s.Log.HoldsAllData, err
+	}))
+	verify(t, wipe(t, shard).Node, readFacts(t, dir))
 }
 
 // verifyWipe erases both brokers. The data then comes from the checkpoint of a restored backup, and from the records after it.
