@@ -23,8 +23,8 @@ func newShardCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "shard",
 		Short: "List, add, drain and resume the shards of a cluster (preview)",
-		Long: "Sharding is a preview. A minor release may require you to drain the queues and stop all shards.\n" +
-			"Its changelog then says so.\n\n" +
+		Long: "Sharding is a preview. Its stored data stays readable, but a minor release may change the messages between\n" +
+			"shards. Its changelog then says so, and you must stop all shards to upgrade.\n\n" +
 			"--admin may point to any node of any shard.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
