@@ -143,8 +143,9 @@ func CheckFormat(name string, found, supported int) error {
 			ErrFormat, name, found, supported)
 	case found < supported:
 		return fmt.Errorf("%w: an earlier version of the broker wrote %s, and this version reads only format %d; "+
-			"start a new cluster with empty data directories and an empty log, "+
-			"and run the earlier version to consume any messages that you still need", ErrFormat, name, supported)
+			"run 'broker backup create' with the earlier version, "+
+			"and then 'broker restore --node' with this one, for empty data directories and an empty log",
+			ErrFormat, name, supported)
 	}
 	return nil
 }

@@ -139,7 +139,8 @@ func (o dedupOverlay) findOriginal(
 		} else if e, err = x.find(qid, scope, key, now); err != nil {
 			return nil, 0, err
 		}
-		if e != nil && (d.dedup.scope == settings.DedupQueue || e.Group == d.lane.N) {
+		// An entry from storage format 5 may have the group 0, which is unknown.
+		if e != nil && (d.dedup.scope == settings.DedupQueue || e.Group == d.lane.N || e.Group == 0) {
 			return e, p.batch, nil
 		}
 	}

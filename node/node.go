@@ -237,7 +237,7 @@ func (n *Node) open() (err error) {
 	if n.opts.simulation.Replicate != nil {
 		return nil
 	}
-	boot, err := n.store.openStandalone()
+	boot, err := n.store.openStandalone(n.ctx)
 	if err != nil {
 		return err
 	}

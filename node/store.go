@@ -70,9 +70,12 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 	return s
 }
 
-func (s *store) openStandalone() (core.Boot, error) {
+func (s *store) openStandalone(ctx context.Context) (core.Boot, error) {
 	o := s.options
 	if !o.Memory {
+		if err := offline.Upgrade(ctx, o); err != nil {
+			return core.Boot{}, err
+		}
 		if err := offline.CheckStandalone(o.Dir); err != nil {
 			return core.Boot{}, err
 		}

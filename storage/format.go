@@ -13,6 +13,12 @@ import (
 // of v0.1.0, so a change that raises this number must still read version 7; see docs/reference/compatibility.md.
 const FormatVersion = 7
 
+// ConvertibleFormat is the earlier version that package node/format5 converts.
+const ConvertibleFormat = 5
+
+// convertibleSyncedVersion is the version in the SYNCED file of such a store. The file's layout has not changed.
+const convertibleSyncedVersion = 1
+
 // ErrFormat means that a store has an earlier or a newer format than FormatVersion. Such a store is not damaged, and
 // may be the only copy of its data, so the caller must not replace it.
 var ErrFormat = errors.New("unsupported storage format")
@@ -30,13 +36,19 @@ func CheckFormat(dir string) error {
 
 // checkDirFormat implements CheckFormat. It refuses a store only if a version number with a valid checksum says so, and
 // never because something is missing. Errors are left to the caller's next step, which reads the same files.
+func checkDirFormat(fs vfs.FS, dir string) error { return checkVersion(FormatOf(fs, dir)) }
+
+// FormatOf returns the format version of the store in dir, or 0 if it is unknown. It writes nothing.
 //
 // A store records its version twice. The SYNCED file is cheap to read, and readable even if Pebble cannot open the
 // store. The format record requires reading the WAL, but is always present.
-func checkDirFormat(fs vfs.FS, dir string) error {
+func FormatOf(fs vfs.FS, dir string) uint32 {
 	_, version, _ := readSynced(fs, dir)
-	if version == FormatVersion {
-		return nil
+	switch version {
+	case FormatVersion:
+		return version
+	case convertibleSyncedVersion:
+		version = ConvertibleFormat
 	}
 	if db, err := openReadOnly(fs, dir); err == nil {
 		defer db.Close()
@@ -44,7 +56,7 @@ func checkDirFormat(fs vfs.FS, dir string) error {
 			version = recorded
 		}
 	}
-	return checkVersion(version)
+	return version
 }
 
 // checkVersion returns an error unless version is FormatVersion or 0, which means unknown.
@@ -54,6 +66,11 @@ func checkVersion(version uint32) error {
 		return fmt.Errorf("%w: a newer version of the broker wrote this data in format %d, "+
 			"and this version reads only format %d; "+
 			"run the newer version, or use another data directory", ErrFormat, version, FormatVersion)
+	case version == ConvertibleFormat:
+		return fmt.Errorf("%w: an earlier version of the broker wrote this data in format %d; "+
+			"a standalone broker converts its data directory when it starts, and 'broker restore' converts a copy; "+
+			"for a cluster or a database, run 'broker backup create' with the earlier version, "+
+			"and then 'broker restore --node' with this one into an empty data directory", ErrFormat, version)
 	case version != 0 && version < FormatVersion:
 		return fmt.Errorf("%w: an earlier version of the broker wrote this data, "+
 			"and this version reads only format %d; "+

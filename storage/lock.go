@@ -53,10 +53,13 @@ type lockPair struct{ file, dir io.Closer }
 func (l lockPair) Close() error { return errors.Join(l.file.Close(), l.dir.Close()) }
 
 // Lock keeps everyone else from using the existing directory dir. If it is in use, the error wraps ErrLocked.
-func Lock(dir string) (io.Closer, error) {
-	lock, err := pebble.LockDirectory(dir, lockingFS{FS: vfs.Default})
+func Lock(dir string) (io.Closer, error) { return Options{Dir: dir}.Lock() }
+
+// Lock is like the function [Lock] for o.Dir, which the caller may already hold as o.SharedDir.
+func (o Options) Lock() (io.Closer, error) {
+	lock, err := pebble.LockDirectory(o.Dir, lockingFS{vfs.Default, o.SharedDir})
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", dir, err)
+		return nil, fmt.Errorf("%s: %w", o.Dir, err)
 	}
 	return lock, nil
 }

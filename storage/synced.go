@@ -65,7 +65,7 @@ func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
 }
 
 // readSynced returns the durable file lengths and the format version that dir's SYNCED file records. If that file is
-// missing or damaged, both are zero. The lengths are also zero if the version is not FormatVersion.
+// missing or damaged, both are zero. The lengths are also zero if the version has an unknown layout.
 func readSynced(fs vfs.FS, dir string) (l syncedLengths, version uint32, err error) {
 	b, err := readWholeFile(fs, fs.PathJoin(dir, syncedName))
 	if isUnreadable(err) {
@@ -75,7 +75,7 @@ func readSynced(fs vfs.FS, dir string) (l syncedLengths, version uint32, err err
 	if len(b) != syncedBytes || le.Uint32(b[len(b)-4:]) != maskedCRC(b[:len(b)-4]) {
 		return l, 0, err
 	}
-	if version = le.Uint32(b); version != FormatVersion {
+	if version = le.Uint32(b); version != FormatVersion && version != convertibleSyncedVersion {
 		return l, version, err
 	}
 	for i := range l {

@@ -289,8 +289,8 @@ func CheckFormat(dir string) error {
 	_, err = os.Stat(filepath.Join(dir, logDir, "jetstream"))
 	if err == nil || md != nil && md.Backend == "NATS" {
 		return fmt.Errorf("%w: %s belongs to a cluster that kept its log in NATS JetStream, which this version cannot read; "+
-			"run 'broker backup download' with the earlier version, and then 'broker restore' with this one "+
-			"into empty data directories", cluster.ErrFormat, dir)
+			"run 'broker backup create' or 'broker backup download' with the earlier version, "+
+			"and then 'broker restore' with this one into empty data directories", cluster.ErrFormat, dir)
 	}
 	return wal.CheckFormat(filepath.Join(dir, logDir))
 }

@@ -30,7 +30,16 @@ const bridgeWindow = 20
 
 // packetID computes a message's packet ID from its sequence number. Sequence numbers are stored, so a message that is
 // resent after a crash gets the same packet ID as before.
-func packetID(s core.Seq) uint16 { return uint16(1 + s%maxDerivedID) }
+//
+// A number far below the clock comes from storage format 5, whose high bits count the broker's starts. It keeps the ID
+// that it had in that format, or the client would take a resent QoS 2 message for a new one.
+func packetID(s core.Seq) uint16 {
+	const format5Below, counterBits, idsPerStart = 1 << 56, 40, 20250
+	if s < format5Below {
+		s = s&(1<<counterBits-1) + idsPerStart*(s>>counterBits)
+	}
+	return uint16(1 + s%maxDerivedID)
+}
 
 type deliveryState uint8
 

@@ -37,6 +37,9 @@ var storeFiles = sync.OnceValue(func() *regexp.Regexp {
 	return regexp.MustCompile(`^(\d{1,20}\.(sst|log)|(MANIFEST|OPTIONS)-\d{1,20}|marker\.[\w.-]{1,80}|SYNCED|SHARD)$`)
 })
 
+// IsStoreFile reports whether a file of this name is part of a store, and so of its archive.
+func IsStoreFile(name string) bool { return storeFiles().MatchString(name) }
+
 // Source is a store that can be written as an archive.
 type Source struct {
 	Size  int64 // length of the archive in bytes

@@ -12,8 +12,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/node/format5"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -24,10 +27,13 @@ const (
 )
 
 // CheckFormat returns an error if dir holds data of another format: a standalone store, or a cluster node's store,
-// metadata or log replica. It also refuses an interrupted restore. Call it before anything writes to dir.
+// metadata or log replica. It also refuses an interrupted restore or conversion. Call it before anything writes to dir.
 func CheckFormat(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, restoreInstall)); err == nil {
 		return fmt.Errorf("a restore into %s was interrupted; run 'broker restore' again", dir)
+	}
+	if format5.Interrupted(vfs.Default, dir) {
+		return fmt.Errorf("the conversion of the store in %s was interrupted; start the standalone broker to finish it", dir)
 	}
 	store, _ := replica.Paths(dir)
 	if err := storage.CheckFormat(dir); err != nil {

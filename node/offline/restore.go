@@ -13,11 +13,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/node/format5"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -50,7 +53,8 @@ type Restore struct {
 // FromDirectory restores a backup directory, a salvaged store or the data of a stopped standalone broker. It does not
 // modify the source.
 func (r *Restore) FromDirectory(ctx context.Context, from string) error {
-	if err := CheckFormat(from); err != nil {
+	convert := convertible(from) && !format5.Interrupted(vfs.Default, from)
+	if err := CheckFormat(from); err != nil && !convert {
 		return err
 	}
 	if err := replica.CheckStandalone(from); err != nil {
@@ -141,6 +145,9 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		return err
 	}
 	if err := archive.Extract(in, store); err != nil {
+		return err
+	}
+	if err := upgradeCopy(ctx, store, r.Logger); err != nil {
 		return err
 	}
 	if err := storage.Verify(ctx, store); err != nil {
