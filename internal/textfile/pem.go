@@ -5,12 +5,22 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 )
 
 var blockStart = regexp.MustCompile(`(?m)^[ \t]*-----BEGIN `)
+
+// ErrPassphrase reports an encrypted private key.
+var ErrPassphrase = errors.New("the private key is encrypted with a passphrase; " +
+	"write a copy without it, as in 'openssl pkey -in KEY -out NEW_KEY'")
+
+// HasPassphrase reports whether PEM text has an encrypted private key, in the form of PKCS #8 or of RFC 1421.
+func HasPassphrase(text []byte) bool {
+	return bytes.Contains(text, []byte("-----BEGIN ENCRYPTED PRIVATE KEY")) || bytes.Contains(text, []byte("4,ENCRYPTED"))
+}
 
 // ReadPEM returns the text of a PEM file, for package pem. It refuses a block that pem.Decode would silently skip.
 func ReadPEM(path string) ([]byte, error) {
@@ -40,7 +50,11 @@ func ReadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	return tls.X509KeyPair(cert, key)
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil && HasPassphrase(key) {
+		return pair, ErrPassphrase
+	}
+	return pair, err
 }
 
 // ReadCertPool returns the certificates in a PEM file. It fails if there are none.

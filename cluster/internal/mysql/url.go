@@ -124,6 +124,9 @@ func tlsConfig(host string, params url.Values) (*tls.Config, error) {
 	}
 	if hasCert {
 		cert, err := textfile.ReadKeyPair(params.Get("ssl-cert"), params.Get("ssl-key"))
+		if errors.Is(err, textfile.ErrPassphrase) {
+			return nil, fmt.Errorf("ssl-key: %w", err)
+		}
 		if err != nil {
 			return nil, errors.New("ssl-cert and ssl-key must name readable PEM files of a certificate and its key, " +
 				"as text in UTF-8")
