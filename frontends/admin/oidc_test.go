@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"crypto/ed25519"
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"net/http"
@@ -33,6 +34,7 @@ const (
 type provider struct {
 	url      string
 	key      ed25519.PrivateKey
+	keys     string // the key set
 	down     atomic.Bool
 	tokens   sync.Map     // ID tokens by PKCE challenge
 	userInfo atomic.Value // the response as a string; if unset, the endpoint fails
@@ -41,7 +43,9 @@ type provider struct {
 func startProvider(t *testing.T) *provider {
 	p, mux := new(provider), http.NewServeMux()
 	_, p.key, _ = ed25519.GenerateKey(nil)
-	mux.Handle("/keys", &oidctest.Server{PublicKeys: []oidctest.PublicKey{{PublicKey: p.key.Public(), KeyID: "k", Algorithm: oidc.EdDSA}}})
+	p.keys = fmt.Sprintf(`{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"k","x":%q}]}`,
+		base64.RawURLEncoding.EncodeToString(p.key.Public().(ed25519.PublicKey)))
+	mux.HandleFunc("/keys", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, p.keys) })
 	mux.HandleFunc("/.well-known/openid-configuration", func(w http.ResponseWriter, r *http.Request) {
 		base := "http://" + r.Host
 		_ = json.MarshalWrite(w, oidc.ProviderConfig{
@@ -174,6 +178,28 @@ func TestOIDCSurvivesAnOutageOfTheProvider(t *testing.T) {
 	p.down.Store(false)
 	finish, cookie := p.authorize(n, map[string]any{"realm_access": nil}) // the UserInfo endpoint still fails
 	n.expect(200, finish, cookie)
+}
+
+func TestOIDCIgnoresThumbprintsAndUnusableKeys(t *testing.T) {
+	for _, start := range []string{`[{"x5t":"not base64!",`, `[{"x5t#S256":"c2hvcnQ=",`, `[{"kty":"RSA","n":"!"},{`} {
+		p := startProvider(t)
+		p.keys = strings.Replace(p.keys, "[{", start, 1)
+		n := serve(t, nil, secured, p.attach)
+		finish, cookie := p.authorize(n, nil)
+		n.expect(200, finish, cookie)
+	}
+}
+
+func TestOIDCWithTheClaimsOfEntraID(t *testing.T) {
+	p := startProvider(t)
+	for claim, status := range map[string]int{"email": 401, "oid": 200} {
+		n := serve(t, nil, secured, p.attach, func(o *admin.Options) {
+			o.Access.OIDC.UserClaim = claim
+			o.Access.OIDC.GroupsClaim = "roles"
+		})
+		finish, cookie := p.authorize(n, map[string]any{"email_verified": nil, "oid": "7f3c", "roles": []string{"ops"}})
+		n.expect(status, finish, cookie)
+	}
 }
 
 func TestOIDCIsOffByDefault(t *testing.T) {

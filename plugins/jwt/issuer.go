@@ -11,6 +11,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"golang.org/x/time/rate"
 
+	"github.com/leasemq/broker/internal/jwks"
 	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
@@ -41,6 +43,7 @@ type issuer struct {
 	now     func() time.Time
 	parser  *jwt.Parser
 	log     *slog.Logger
+	filter  *jwks.Filter
 	keys    atomic.Pointer[keySet]
 	failing atomic.Bool // the latest attempt to load the keys failed
 	loads   *rate.Limiter
@@ -48,20 +51,25 @@ type issuer struct {
 }
 
 func newIssuer(c Config, now func() time.Time, log *slog.Logger) *issuer {
-	// Accept only public-key algorithms. With an HMAC algorithm, the key that verifies a token can also sign one, so
-	// anyone who can read the key set could forge tokens.
-	algorithms := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	i := &issuer{
 		Config:  c,
 		now:     now,
 		log:     log,
+		filter:  newFilter(log),
 		loads:   rate.NewLimiter(rate.Every(loadInterval), loadBurst),
 		loading: make(chan struct{}, 1),
-		parser: jwt.NewParser(jwt.WithValidMethods(algorithms), jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience),
+		parser: jwt.NewParser(jwt.WithValidMethods(jwks.Algorithms), jwt.WithIssuer(c.Issuer),
 			jwt.WithExpirationRequired(), jwt.WithLeeway(clockSkew), jwt.WithTimeFunc(now)),
 	}
 	i.keys.Store(new(keySet))
 	return i
+}
+
+func newFilter(log *slog.Logger) *jwks.Filter {
+	return &jwks.Filter{Log: log, Parse: func(key json.RawMessage) error {
+		_, err := keyfunc.NewJWKJSON(key)
+		return err
+	}}
 }
 
 // key returns the public key that verifies the token. It first reloads the cached key set if the set is old or lacks
@@ -71,7 +79,7 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	age := time.Since(set.loaded)
 	key := set.signer(token)
 	id, _ := token.Header["kid"].(string)
-	missing := func() bool { return key == nil && (id == "" || !set.ids[id]) }
+	missing := func() bool { return key == nil && (id == "" || !slices.Contains(set.ids, id)) }
 	// Reload the keys if the token's key is missing or the cached keys are too old to trust. If the keys are merely due
 	// for a refresh, reload them only if no other login is already doing so. This login can then use the cached keys
 	// without waiting.
@@ -103,7 +111,7 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 }
 
 func (i *issuer) loadLocked() error {
-	set, err := loadKeys(&i.Config, i.now)
+	set, err := loadKeys(&i.Config, i.filter, i.now)
 	i.failing.Store(err != nil)
 	if err != nil {
 		i.log.Warn("loading token signing keys failed", "error", err)
@@ -116,7 +124,7 @@ func (i *issuer) loadLocked() error {
 // A keySet is an immutable JSON Web Key Set (RFC 7517).
 type keySet struct {
 	lookup       jwt.Keyfunc
-	ids          map[string]bool
+	ids          []string
 	fingerprints map[fingerprint]bool
 	loaded       time.Time
 }
@@ -153,7 +161,7 @@ func fingerprintOf(key jwt.VerificationKey) fingerprint {
 	return sha256.Sum256(der)
 }
 
-func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
+func loadKeys(c *Config, filter *jwks.Filter, now func() time.Time) (set *keySet, err error) {
 	setting := "jwt.jwks_url"
 	source := c.JWKSURL
 	read := func(url string) ([]byte, error) { return fetch(url, now) }
@@ -163,8 +171,16 @@ func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
 		read = func(path string) ([]byte, error) { return textfile.ReadUTF8(path, textfile.MaxBytes) }
 	}
 	text, err := read(source)
+	var usable jwks.Set
 	if err == nil {
-		set, err = parseKeys(text)
+		usable, err = filter.Apply(text)
+	}
+	// A provider's empty set must take effect, because it revokes the previous keys.
+	if err == nil && len(usable.IDs) == 0 && c.JWKSFile != "" {
+		err = errors.Join(fmt.Errorf("%s has no usable signing key", source), errors.Join(usable.Skipped...))
+	}
+	if err == nil {
+		set, err = parseKeys(usable)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", setting, err)
@@ -172,25 +188,8 @@ func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
 	return set, nil
 }
 
-// parseKeys parses a JSON Web Key Set. It ignores keys that are meant for encryption. It also ignores unsupported keys,
-// as RFC 7517 section 5 recommends.
-func parseKeys(text []byte) (*keySet, error) {
-	var all, usable struct {
-		Keys []json.RawMessage `json:"keys"`
-	}
-	if json.Unmarshal(text, &all) != nil || all.Keys == nil {
-		return nil, errors.New(`invalid key set: expected a JSON object with a "keys" array`)
-	}
-	ids := make(map[string]bool)
-	for _, raw := range all.Keys {
-		var key struct{ Kid, Use string }
-		if _, err := keyfunc.NewJWKJSON(raw); err == nil && json.Unmarshal(raw, &key) == nil && key.Use != "enc" {
-			usable.Keys = append(usable.Keys, raw)
-			ids[key.Kid] = true
-		}
-	}
-	text, _ = json.Marshal(usable) // cannot fail, because every key is valid JSON
-	keys, err := keyfunc.NewJWKSetJSON(text)
+func parseKeys(usable jwks.Set) (*keySet, error) {
+	keys, err := keyfunc.NewJWKSetJSON(usable.JSON)
 	if err != nil {
 		return nil, err
 	}
@@ -198,7 +197,7 @@ func parseKeys(text []byte) (*keySet, error) {
 	if err != nil {
 		return nil, err
 	}
-	set := &keySet{lookup: keys.Keyfunc, ids: ids, fingerprints: make(map[fingerprint]bool), loaded: time.Now()}
+	set := &keySet{lookup: keys.Keyfunc, ids: usable.IDs, fingerprints: make(map[fingerprint]bool), loaded: time.Now()}
 	for _, key := range public.Keys {
 		set.fingerprints[fingerprintOf(key)] = true
 	}

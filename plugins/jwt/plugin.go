@@ -2,10 +2,12 @@
 package jwt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -21,19 +23,24 @@ const (
 	// clockSkew allows for an issuer whose clock is ahead of the broker's. A token is accepted this much earlier than
 	// its "nbf" (not before) claim permits.
 	clockSkew = 30 * time.Second
+
+	defaultAudienceClaim = "aud"
 )
 
 // Config holds the plugin's settings.
 type Config struct {
-	JWKSURL     string `yaml:"jwks_url" reload:"true" doc:"URL of the JSON Web Key Set (JWKS) with the issuer's public keys. Setting it lets clients log in with a token as their password."`
-	JWKSFile    string `yaml:"jwks_file" reload:"true" doc:"File containing the key set, as an alternative to jwks_url."`
-	Issuer      string `yaml:"issuer" reload:"true" doc:"Required value of a token's iss claim."`
-	Audience    string `yaml:"audience" reload:"true" doc:"Value that a token's aud claim must contain."`
-	UserClaim   string `yaml:"user_claim" reload:"true" doc:"Claim that contains the user name."`
-	GroupsClaim string `yaml:"groups_claim" reload:"true" doc:"Claim that lists the user's groups, for ACLs and admin roles. Use dots for a nested claim, as in realm_access.roles."`
+	JWKSURL       string `yaml:"jwks_url" reload:"true" doc:"URL of the JSON Web Key Set (JWKS) with the issuer's public keys. Setting it lets clients log in with a token as their password."`
+	JWKSFile      string `yaml:"jwks_file" reload:"true" doc:"File containing the key set, as an alternative to jwks_url."`
+	Issuer        string `yaml:"issuer" reload:"true" doc:"Required value of a token's iss claim."`
+	Audience      string `yaml:"audience" reload:"true" doc:"Value that a token's audience claim must contain."`
+	AudienceClaim string `yaml:"audience_claim" reload:"true" doc:"Claim that contains the audience. Use client_id for Amazon Cognito's access tokens."`
+	UserClaim     string `yaml:"user_claim" reload:"true" doc:"Claim that contains the user name."`
+	GroupsClaim   string `yaml:"groups_claim" reload:"true" doc:"Claim that lists the user's groups, for ACLs and admin roles. Use dots for a nested claim, as in realm_access.roles."`
 }
 
 func (c *Config) enabled() bool { return c.JWKSURL != "" || c.JWKSFile != "" }
+
+func (c *Config) audienceClaim() string { return cmp.Or(c.AudienceClaim, defaultAudienceClaim) }
 
 // Validate checks the settings without loading the keys.
 func (c *Config) Validate() error {
@@ -45,7 +52,8 @@ func (c *Config) Validate() error {
 	case c.Issuer == "":
 		return errors.New("jwt.issuer: set it to the iss claim of your tokens")
 	case c.Audience == "":
-		return errors.New("jwt.audience: set it to the aud claim of the tokens that are meant for this broker")
+		return fmt.Errorf("jwt.audience: set it to the %s claim of the tokens that are meant for this broker",
+			c.audienceClaim())
 	case c.UserClaim == "":
 		return errors.New("jwt.user_claim: set it to the name of a claim, such as sub")
 	}
@@ -61,7 +69,9 @@ type Plugin struct {
 }
 
 // New returns the plugin. It is disabled until a key set is configured.
-func New() *Plugin { return &Plugin{config: Config{UserClaim: "sub", GroupsClaim: "groups"}} }
+func New() *Plugin {
+	return &Plugin{config: Config{AudienceClaim: defaultAudienceClaim, UserClaim: "sub", GroupsClaim: "groups"}}
+}
 
 // Name implements [plugins.Plugin].
 func (*Plugin) Name() string { return "jwt" }
@@ -84,7 +94,7 @@ func (p *Plugin) CheckFiles() error {
 	if p.config.JWKSFile == "" {
 		return nil
 	}
-	_, err := loadKeys(&p.config, time.Now)
+	_, err := loadKeys(&p.config, newFilter(slog.New(slog.DiscardHandler)), time.Now)
 	return err
 }
 
@@ -92,7 +102,11 @@ func (p *Plugin) CheckFiles() error {
 // because nodes fetch keys at different times and can hold different keys even with identical settings.
 func (p *Plugin) AccessSettings() (key string, entries []string) {
 	c := &p.issuer.Load().Config
-	return "jwt", []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
+	entries = []string{"iss:" + c.Issuer, "aud:" + c.Audience, "user:" + c.UserClaim, "groups:" + c.GroupsClaim}
+	if c.audienceClaim() != defaultAudienceClaim { // nodes of release 0.1.0 have no such entry
+		entries = append(entries, "audience_claim:"+c.AudienceClaim)
+	}
+	return "jwt", entries
 }
 
 // Reload applies the settings and loads the signing keys again. If the settings have changed, all existing logins
@@ -147,7 +161,11 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	// just expired. The expiry time is never nil here, because the parser rejects tokens that have none.
 	expires, _ := payload.GetExpirationTime()
 	name, err := claims.UserName(payload, from.UserClaim)
+	audiences := claims.Names(claims.Lookup(payload, from.audienceClaim()))
 	switch {
+	case !slices.Contains(audiences, from.Audience):
+		return core.Principal{}, fmt.Errorf("%w: %w: claim %q must contain %q; check jwt.audience and jwt.audience_claim",
+			plugins.ErrUnauthenticated, jwt.ErrTokenInvalidAudience, from.audienceClaim(), from.Audience)
 	case !expires.After(p.now()):
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, jwt.ErrTokenExpired)
 	case token.Header["crit"] != nil:

@@ -5,6 +5,7 @@
 package sso
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -12,8 +13,10 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -24,10 +27,12 @@ import (
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/go-jose/go-jose/v4"
 	"golang.org/x/oauth2"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/claims"
+	"github.com/leasemq/broker/internal/jwks"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -79,18 +84,20 @@ type Client struct {
 	now        func() time.Time
 	log        *slog.Logger
 	http       *http.Client
+	keysHTTP   *http.Client // for the key set
 	turns      *plugins.FairQueue
 	discovered atomic.Pointer[discovery]
 }
 
 type discovery struct {
-	provider *oidc.Provider
+	*oidc.Provider
+	verifier *oidc.IDTokenVerifier
 	at       time.Time
 }
 
 // New returns a Client that checks expiry times against now. It does not contact the provider until the first login.
 func New(config configs.AdminOIDC, now func() time.Time, log *slog.Logger) *Client {
-	return &Client{config: config, now: now, log: log, turns: plugins.NewFairQueue(maxConcurrent), http: &http.Client{
+	c := &Client{config: config, now: now, log: log, turns: plugins.NewFairQueue(maxConcurrent), http: &http.Client{
 		Timeout: providerWait,
 		Transport: boundedTransport{&http.Transport{
 			Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSHandshakeTimeout: providerWait,
@@ -99,6 +106,10 @@ func New(config configs.AdminOIDC, now func() time.Time, log *slog.Logger) *Clie
 		// A redirect could take the client secret to another host.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
+	filter := &jwks.Filter{Log: log, Parse: func(key json.RawMessage) error { return new(jose.JSONWebKey).UnmarshalJSON(key) }}
+	c.keysHTTP = new(*c.http)
+	c.keysHTTP.Transport = keySetTransport{c.http.Transport, filter}
+	return c
 }
 
 // Start begins a login for the browser at remote. It returns the secret that the browser must keep, and the provider's
@@ -107,7 +118,7 @@ func (c *Client) Start(
 	ctx context.Context, remote net.Addr, redirectURL string,
 ) (a Attempt, loginURL string, err error) {
 	a = Attempt(rand.Text())
-	err = c.withProvider(ctx, remote, func(_ context.Context, p *oidc.Provider) error {
+	err = c.withProvider(ctx, remote, func(_ context.Context, p *discovery) error {
 		loginURL = c.oauth(p, redirectURL).AuthCodeURL(a.derive("state"),
 			oidc.Nonce(a.derive("nonce")), oauth2.S256ChallengeOption(a.derive("verifier")))
 		return nil
@@ -124,7 +135,7 @@ func (c *Client) Finish(ctx context.Context, remote net.Addr, a Attempt, r Respo
 	case r.Issuer != "" && r.Issuer != c.config.Issuer:
 		return User{}, fmt.Errorf("the response is from another issuer, %.100q", r.Issuer)
 	}
-	err = c.withProvider(ctx, remote, func(ctx context.Context, p *oidc.Provider) error {
+	err = c.withProvider(ctx, remote, func(ctx context.Context, p *discovery) error {
 		token, err := c.oauth(p, r.RedirectURL).Exchange(ctx, r.Code, oauth2.VerifierOption(a.derive("verifier")))
 		if err != nil {
 			return exchangeError(err)
@@ -154,7 +165,7 @@ func exchangeError(err error) error {
 
 // withProvider calls f when it is the turn of the remote address.
 func (c *Client) withProvider(
-	ctx context.Context, remote net.Addr, f func(context.Context, *oidc.Provider) error,
+	ctx context.Context, remote net.Addr, f func(context.Context, *discovery) error,
 ) error {
 	ctx, cancel := context.WithTimeout(oidc.ClientContext(ctx, c.http), providerWait)
 	defer cancel()
@@ -170,9 +181,9 @@ func (c *Client) withProvider(
 	return f(ctx, p)
 }
 
-func (c *Client) discover(ctx context.Context) (*oidc.Provider, error) {
+func (c *Client) discover(ctx context.Context) (*discovery, error) {
 	if d := c.discovered.Load(); d != nil && time.Since(d.at) < discoveryLifetime {
-		return d.provider, nil
+		return d, nil
 	}
 	p, err := oidc.NewProvider(ctx, c.config.Issuer)
 	if err != nil {
@@ -189,11 +200,13 @@ func (c *Client) discover(ctx context.Context) (*oidc.Provider, error) {
 			return nil, fmt.Errorf("its endpoint %q is not an https URL", address)
 		}
 	}
-	c.discovered.Store(&discovery{p, time.Now()})
-	return p, nil
+	keysContext := oidc.ClientContext(context.Background(), c.keysHTTP)
+	d := &discovery{p, p.VerifierContext(keysContext, &oidc.Config{ClientID: c.config.ClientID, Now: c.now}), time.Now()}
+	c.discovered.Store(d)
+	return d, nil
 }
 
-func (c *Client) oauth(p *oidc.Provider, redirectURL string) *oauth2.Config {
+func (c *Client) oauth(p *discovery, redirectURL string) *oauth2.Config {
 	o := &oauth2.Config{
 		ClientID: c.config.ClientID, ClientSecret: string(c.config.ClientSecret),
 		Endpoint: p.Endpoint(), RedirectURL: redirectURL, Scopes: c.config.Scopes,
@@ -209,10 +222,10 @@ func (c *Client) oauth(p *oidc.Provider, redirectURL string) *oauth2.Config {
 
 // verify checks the ID token (OpenID Connect Core, section 3.1.3.7) and returns the user's claims.
 func (c *Client) verify(
-	ctx context.Context, p *oidc.Provider, a Attempt, token *oauth2.Token,
+	ctx context.Context, p *discovery, a Attempt, token *oauth2.Token,
 ) (all map[string]any, _ error) {
 	raw, _ := token.Extra("id_token").(string)
-	id, err := p.Verifier(&oidc.Config{ClientID: c.config.ClientID, Now: c.now}).Verify(ctx, raw)
+	id, err := p.verifier.Verify(ctx, raw)
 	if err == nil {
 		err = id.Claims(&all)
 	}
@@ -261,9 +274,35 @@ func (c *Client) user(all map[string]any) (User, error) {
 	}
 	// Some providers send this flag as a string.
 	if c.config.UserClaim == "email" && fmt.Sprint(all["email_verified"]) != "true" {
-		return User{}, fmt.Errorf("the provider has not verified the address %q (email_verified)", name)
+		return User{}, fmt.Errorf("the provider has not verified the address %q (email_verified); "+
+			"with Entra ID, set admin.oidc.user_claim to oid", name)
 	}
 	return User{Name: name, Groups: claims.Names(claims.Lookup(all, c.config.GroupsClaim))}, nil
+}
+
+// keySetTransport removes the unusable keys from a key set, because package oidc refuses the whole set for one of them.
+type keySetTransport struct {
+	next   http.RoundTripper
+	filter *jwks.Filter
+}
+
+func (t keySetTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := t.next.RoundTrip(r)
+	if err != nil || response.StatusCode != http.StatusOK {
+		return response, err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return nil, err
+	}
+	set, err := t.filter.Apply(text)
+	if err != nil {
+		return nil, err
+	}
+	response.Body = io.NopCloser(bytes.NewReader(set.JSON))
+	response.ContentLength = int64(len(set.JSON))
+	return response, nil
 }
 
 // boundedTransport limits the size of responses, which package oidc reads into memory.
