@@ -46,6 +46,8 @@ type Config struct {
 	Policies []Policy `yaml:"policies" reload:"true" doc:"Settings for all queues and topic subscriptions that match a pattern. For each setting, a queue's explicit value wins, then the first matching policy that sets it, then the default."`
 	Topics   Topics   `yaml:"topics"`
 
+	OpenSSL OpenSSLRules `yaml:"-"`
+
 	sections  []section
 	fields    []Field // cached list of all settings, built by Config.With; read-only
 	fieldsErr error
@@ -104,6 +106,14 @@ type TLS struct {
 	CertFile     string `yaml:"cert_file" flag:"tls-cert" doc:"PEM certificate chain for the TLS listeners. Reloaded when the file changes."`
 	KeyFile      string `yaml:"key_file" flag:"tls-key" doc:"PEM private key for tls.cert_file."`
 	ClientCAFile string `yaml:"client_ca_file" doc:"PEM file of the CAs that sign client certificates. If set, TLS listeners require a client certificate (mTLS), unless their entry under 'listeners' overrides that."`
+}
+
+// OpenSSLRules makes the TLS listeners read certificate files as an imported server does. Only importers set it.
+type OpenSSLRules struct {
+	// ChainSources lists the PEM files and directories that supply intermediate CAs if tls.cert_file has none.
+	ChainSources []string
+	// StrictCAFiles lists the client CA files to which [ClientAuth.Strict] applies.
+	StrictCAFiles []string
 }
 
 // Cluster configures replication.

@@ -28,6 +28,9 @@ type ClientAuth struct {
 	CAFile   string
 	CRLFile  string
 	Required bool // if false, a client may connect without a certificate
+	// Strict requires a client's chain to end at a root CA. It also requires the client's certificate to name the
+	// distribution point of its revocation list, if the list has one.
+	Strict bool
 }
 
 // ClientAuth returns the effective client certificate settings of the named TLS listener.
@@ -37,7 +40,10 @@ func (c Config) ClientAuth(listener string) ClientAuth {
 	if file == "" || l.ClientCert == "none" {
 		return ClientAuth{}
 	}
-	return ClientAuth{CAFile: file, CRLFile: l.ClientCRLFile, Required: l.ClientCert != "optional"}
+	return ClientAuth{
+		CAFile: file, CRLFile: l.ClientCRLFile, Required: l.ClientCert != "optional",
+		Strict: slices.Contains(c.OpenSSL.StrictCAFiles, file),
+	}
 }
 
 // AllowsAnonymous reports whether the named listener is set to admit clients without credentials.

@@ -14,11 +14,16 @@ type File struct {
 }
 
 // Files lists the values of all keys that end in "_file", and the files from which environment variables such as
-// BROKER_ADMIN_TOKENS_FILE have supplied secrets.
+// BROKER_ADMIN_TOKENS_FILE have supplied secrets. It also lists [OpenSSLRules.ChainSources], under tls.cert_file.
 func (c Config) Files() (files []File) {
 	for _, setting := range c.Fields() {
 		if path := c.valueFiles[setting.Key]; path != "" {
 			files = append(files, File{path, setting})
+		}
+		if setting.Key == "tls.cert_file" {
+			for _, path := range c.OpenSSL.ChainSources {
+				files = append(files, File{path, setting})
+			}
 		}
 		walker{visit: func(f Field, _ string, v, _ reflect.Value) {
 			if v = reflect.Indirect(v); strings.HasSuffix(f.Key, "_file") && v.Kind() == reflect.String && v.Len() > 0 {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/certchain"
 	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
@@ -33,6 +33,7 @@ type revocationList struct {
 	issuer      string
 	from, until time.Time       // until is zero if the list never expires
 	serials     map[string]bool // in decimal
+	scope       listScope
 }
 
 func (l revocationList) expired(now time.Time) bool { return !l.until.IsZero() && now.After(l.until) }
@@ -47,8 +48,7 @@ func readRevocationLists(path string, cas []*x509.Certificate) (revocationLists,
 		return r, err
 	}
 	blocks := pemBlocks(text, "X509 CRL")
-	// pem.Decode skips a damaged block, which would undo its revocations.
-	if len(blocks) == 0 || len(blocks) != bytes.Count(text, []byte("-----BEGIN X509 CRL")) {
+	if len(blocks) == 0 {
 		return r, fmt.Errorf("%s must contain one or more complete revocation lists in PEM format", path)
 	}
 	for _, der := range blocks {
@@ -66,10 +66,11 @@ func (r revocationLists) add(der []byte, cas []*x509.Certificate) error {
 		return errors.New("a revocation list is malformed")
 	}
 	content := crl.TBSCertList
-	list := revocationList{content.Issuer.String(), content.ThisUpdate, content.NextUpdate, map[string]bool{}}
-	if slices.ContainsFunc(content.Extensions, func(e pkix.Extension) bool { return e.Critical }) {
-		return fmt.Errorf("the list of %q has a critical extension; use a complete list, not a delta or a partition",
-			list.issuer)
+	list := revocationList{
+		issuer: content.Issuer.String(), from: content.ThisUpdate, until: content.NextUpdate, serials: map[string]bool{},
+	}
+	if list.scope, err = scopeOf(content.Extensions); err != nil {
+		return fmt.Errorf("the list of %q %w; use the CA's complete list", list.issuer, err)
 	}
 	for _, entry := range content.RevokedCertificates {
 		list.serials[entry.SerialNumber.String()] = true
@@ -106,8 +107,7 @@ func (r revocationLists) revokeCA(ca *x509.Certificate, cas []*x509.Certificate)
 
 // issuedBy reports whether parent has issued the certificate of another CA.
 func issuedBy(ca, parent *x509.Certificate) bool {
-	return idOf(ca) != idOf(parent) && bytes.Equal(ca.RawIssuer, parent.RawSubject) &&
-		parent.CheckSignature(ca.SignatureAlgorithm, ca.RawTBSCertificate, ca.Signature) == nil
+	return idOf(ca) != idOf(parent) && certchain.Issued(parent, ca)
 }
 
 // revoked reports whether a certificate in one of a client's verified chains is revoked, even by an expired list.
@@ -129,19 +129,24 @@ func (r revocationLists) revoked(chains [][]*x509.Certificate) bool {
 // issuersOf returns the CAs in a chain. A client certificate that is itself in the CA file counts as its own CA.
 func issuersOf(chain []*x509.Certificate) []*x509.Certificate { return chain[min(1, len(chain)-1):] }
 
-// verify returns why a client cannot connect. As on Mosquitto, the CA that signed its certificate needs a current list.
-func (r revocationLists) verify(chains [][]*x509.Certificate, now time.Time) error {
+// verify returns why a client cannot connect. As on Mosquitto, the CA that signed its certificate needs a current list
+// that covers it. For strict, see listScope.covers.
+func (r revocationLists) verify(chains [][]*x509.Certificate, strict bool, now time.Time) error {
 	if len(chains) == 0 {
 		return nil
 	}
 	leaf := chains[0][0]
 	lists := r.byCA[idOf(issuersOf(chains[0])[0])]
+	covers := func(l revocationList) bool { return l.scope.covers(leaf, strict) }
 	switch {
 	case r.revoked(chains):
 		return fmt.Errorf("client certificate %q with serial number %X is revoked", leaf.Subject, leaf.SerialNumber)
 	case len(lists) == 0:
 		return fmt.Errorf("client_crl_file has no revocation list of %q; add one to admit its clients", leaf.Issuer)
-	case !slices.ContainsFunc(lists, func(l revocationList) bool { return l.current(now) }):
+	case !slices.ContainsFunc(lists, covers):
+		return fmt.Errorf("no revocation list of %q covers the client certificate %q, whose distribution points are %q; "+
+			"check the lists' issuing distribution points", leaf.Issuer, leaf.Subject, leaf.CRLDistributionPoints)
+	case !slices.ContainsFunc(lists, func(l revocationList) bool { return covers(l) && l.current(now) }):
 		return fmt.Errorf("the revocation list of %q has expired or is not yet valid; renew it", leaf.Issuer)
 	}
 	return nil
@@ -149,7 +154,20 @@ func (r revocationLists) verify(chains [][]*x509.Certificate, now time.Time) err
 
 // warnings names the CAs that have no current list, or will soon have none.
 func (r revocationLists) warnings(now time.Time) (all []string) {
-	for _, lists := range r.byCA {
+	type group struct {
+		ca    caID
+		point string
+	}
+	groups := map[group][]revocationList{} // the lists in a group can replace each other
+	for ca, lists := range r.byCA {
+		for _, l := range lists {
+			if !l.scope.OnlyCAs && !l.scope.OnlyAttributes {
+				g := group{ca, string(l.scope.Point.Raw)}
+				groups[g] = append(groups[g], l)
+			}
+		}
+	}
+	for _, lists := range groups {
 		// A list that is valid for less than four times the notice would warn for too much of its life.
 		lasts := func(l revocationList) bool {
 			return l.current(now) && !l.expired(now.Add(min(certificateNotice, l.until.Sub(l.from)/4)))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/certchain"
 	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
@@ -21,11 +22,20 @@ import (
 type certificates struct {
 	files  configs.TLS
 	mode   tls.ClientAuthType // whether client certificates are required; used only if a client CA is configured
-	config atomic.Pointer[tls.Config]
+	config atomic.Pointer[serverConfig]
+
+	chainSources []string // see configs.OpenSSLRules
+	strict       bool     // see configs.ClientAuth
 
 	crlFile     string
 	lists       atomic.Pointer[revocationLists]
 	revocations *frontends.Revocations // nil without a crlFile
+}
+
+// serverConfig is one version of the certificate, key and client CA files.
+type serverConfig struct {
+	*tls.Config
+	cas []*x509.Certificate // the contents of ClientCAs
 }
 
 // listenerCertificates holds the certificates of all TLS listeners. Listeners share an entry if they have the same
@@ -41,7 +51,7 @@ func openListenerCertificates(c configs.Config) (_ *listenerCertificates, err er
 	// listeners: c.ClientAuth("") returns the default settings, which those listeners share.
 	for _, name := range append(slices.Sorted(maps.Keys(c.Listeners)), "") {
 		if auth := c.ClientAuth(name); lc.loaded[auth] == nil {
-			if lc.loaded[auth], err = openCertificates(c.TLS, auth); err != nil {
+			if lc.loaded[auth], err = openCertificates(c, auth); err != nil {
 				return nil, err
 			}
 		}
@@ -59,17 +69,28 @@ func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time)
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			config := cs.config.Load().Clone()
+			current := cs.config.Load()
+			config := current.Clone()
 			config.Time = now
 			config.SessionTicketsDisabled = l.NoTLSResumption
-			if cs.crlFile != "" { // unlike VerifyPeerCertificate, this also runs for a resumed session
-				config.VerifyConnection = func(s tls.ConnectionState) error {
-					return cs.lists.Load().verify(s.VerifiedChains, now())
-				}
-			}
+			// Unlike VerifyPeerCertificate, this also runs for a resumed session.
+			config.VerifyConnection = func(s tls.ConnectionState) error { return cs.verify(s, current.cas, now()) }
 			return config, nil
 		},
 	}, cs.revocations
+}
+
+// verify makes the checks of a client's certificate that package tls does not.
+func (cs *certificates) verify(s tls.ConnectionState, cas []*x509.Certificate, now time.Time) error {
+	if cs.strict {
+		if err := certchain.RequireRoot(cas, s.PeerCertificates, x509.ExtKeyUsageClientAuth, now); err != nil {
+			return err
+		}
+	}
+	if cs.crlFile == "" {
+		return nil
+	}
+	return cs.lists.Load().verify(s.VerifiedChains, cs.strict, now)
 }
 
 // closeRevoked closes the connections whose client certificate is revoked.
@@ -111,9 +132,12 @@ func (lc *listenerCertificates) leaf() *x509.Certificate {
 }
 
 // openCertificates reads the configured files.
-func openCertificates(c configs.TLS, auth configs.ClientAuth) (*certificates, error) {
-	c.ClientCAFile = auth.CAFile
-	cs := &certificates{files: c, mode: tls.VerifyClientCertIfGiven, crlFile: auth.CRLFile}
+func openCertificates(c configs.Config, auth configs.ClientAuth) (*certificates, error) {
+	c.TLS.ClientCAFile = auth.CAFile
+	cs := &certificates{
+		files: c.TLS, mode: tls.VerifyClientCertIfGiven, crlFile: auth.CRLFile,
+		chainSources: c.OpenSSL.ChainSources, strict: auth.Strict,
+	}
 	if cs.crlFile != "" {
 		revoked := func(chains [][]*x509.Certificate) bool { return cs.lists.Load().revoked(chains) }
 		cs.revocations = &frontends.Revocations{Revoked: revoked}
@@ -130,22 +154,21 @@ func openCertificates(c configs.TLS, auth configs.ClientAuth) (*certificates, er
 // reload reads the certificate, key, client CA and CRL files. On error, all previous ones stay in use.
 func (cs *certificates) reload() error {
 	pair, err := textfile.ReadKeyPair(cs.files.CertFile, cs.files.KeyFile)
+	if err == nil {
+		err = certchain.Complete(&pair, cs.chainSources...)
+	}
 	if err != nil {
 		return fmt.Errorf("certificate %s with key %s: %w", cs.files.CertFile, cs.files.KeyFile, err)
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
 	var cas []*x509.Certificate
 	if name := cs.files.ClientCAFile; name != "" {
-		pem, err := textfile.ReadPEM(name)
-		if err != nil {
+		if cas, err = certchain.Read(name); err != nil {
 			return fmt.Errorf("client_ca_file: %w", err)
 		}
 		config.ClientCAs = x509.NewCertPool()
-		for _, der := range pemBlocks(pem, "CERTIFICATE") {
-			if ca, err := x509.ParseCertificate(der); err == nil { // like CertPool.AppendCertsFromPEM
-				config.ClientCAs.AddCert(ca)
-				cas = append(cas, ca)
-			}
+		for _, ca := range cas {
+			config.ClientCAs.AddCert(ca)
 		}
 		if len(cas) == 0 {
 			return fmt.Errorf("client_ca_file: no certificates found in %s", name)
@@ -159,6 +182,6 @@ func (cs *certificates) reload() error {
 		}
 	}
 	cs.lists.Store(&lists)
-	cs.config.Store(config)
+	cs.config.Store(&serverConfig{config, cas})
 	return nil
 }

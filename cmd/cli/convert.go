@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/frontends/bridge"
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/node"
@@ -107,9 +108,20 @@ func convertMosquitto(std streams, file, dir string, list []plugins.Plugin) erro
 			}
 		}
 	}
+	copies, err := mosquitto.ReplaceCertificates(&c, dir)
+	if err != nil {
+		return fail(exitUsage, err)
+	}
 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
+	}
+	for _, file := range copies {
+		if err := fsync.ReplaceFile(file.Path, file.Text); err != nil {
+			return err
+		}
+		printEscaped(std.err, "warning: the result refers to %s, which has the certificates that Mosquitto uses for %s; "+
+			"when you renew them, update the new file\n", file.Path, file.Original)
 	}
 	for _, path := range sortedKeys(secrets) {
 		if err := saveSecret(path, secrets[path]); err != nil {

@@ -15,8 +15,12 @@ import (
 
 // crl returns a revocation list that is valid for an hour, starting at the given offset from now.
 func (s *site) crl(issuer *x509.Certificate, start time.Duration, serials ...int64) string {
+	return s.crlWith(nil, issuer, start, serials...)
+}
+
+func (s *site) crlWith(extensions []pkix.Extension, issuer *x509.Certificate, start time.Duration, serials ...int64) string {
 	from := time.Now().Add(start - time.Minute)
-	list := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: from, NextUpdate: from.Add(time.Hour)}
+	list := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: from, NextUpdate: from.Add(time.Hour), ExtraExtensions: extensions}
 	for _, serial := range serials {
 		entry := x509.RevocationListEntry{SerialNumber: big.NewInt(serial), RevocationTime: from}
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, entry)

@@ -226,6 +226,8 @@ type client struct {
 	selfSigned     bool
 	serial         int64             // of the client certificate; by default 2
 	issuer         *x509.Certificate // by default the site's CA
+	sendsIssuer    bool
+	point          string // the URL of the certificate's revocation list
 }
 
 // connect returns nil unless the broker admits the client.
@@ -266,7 +268,8 @@ func (s *site) tlsConfig(c client) *tls.Config {
 	if c.subject == "" {
 		return config
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(cmp.Or(c.serial, 2)), NotBefore: s.ca.NotBefore, NotAfter: s.ca.NotAfter}
+	template := &x509.Certificate{SerialNumber: big.NewInt(cmp.Or(max(c.serial, 0), 2)), NotBefore: s.ca.NotBefore, NotAfter: s.ca.NotAfter}
+	template.CRLDistributionPoints = strings.Fields(c.point)
 	template.Subject.Organization = []string{"x"}
 	for _, name := range strings.Split(c.subject, "/CN=")[1:] {
 		commonName := pkix.AttributeTypeAndValue{Type: []int{2, 5, 4, 3}, Value: name}
@@ -277,6 +280,12 @@ func (s *site) tlsConfig(c client) *tls.Config {
 		issuer = template
 	}
 	certificate := &tls.Certificate{Certificate: [][]byte{s.sign(template, issuer)}, PrivateKey: s.key}
+	if c.serial < 0 {
+		certificate.Certificate[0] = s.withSerial(certificate.Certificate[0], int8(c.serial))
+	}
+	if c.sendsIssuer {
+		certificate.Certificate = append(certificate.Certificate, issuer.Raw)
+	}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil }
 	return config
 }

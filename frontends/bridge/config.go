@@ -3,6 +3,7 @@ package bridge
 import (
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/bridge/internal/driver"
+	"github.com/leasemq/broker/internal/certchain"
 	"github.com/leasemq/broker/internal/textfile"
 )
 
@@ -47,6 +49,10 @@ type Remote struct {
 	StateTopic        string         `yaml:"state_topic" doc:"Topic whose retained message is 1 while the bridge is connected to an MQTT remote and otherwise 0, on both brokers."`
 	StateLocalOnly    bool           `yaml:"state_local_only" doc:"Publish state_topic only on this broker."`
 	Links             []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
+
+	// Only importers set these fields, which make the remote read its files as OpenSSL does.
+	CompleteChain bool `yaml:"-"` // CAFile supplies the intermediate CAs if CertFile has none
+	RequireRoot   bool `yaml:"-"` // the remote's chain must end at a root CA
 }
 
 // Link moves a queue, a queue pattern or a topic filter in one direction.
@@ -253,8 +259,20 @@ func (r *Remote) tlsConfig() (*tls.Config, error) {
 		}
 		c.RootCAs = pool
 	}
+	if r.RequireRoot {
+		cas, err := certchain.Read(r.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("ca_file: %w", err)
+		}
+		c.VerifyConnection = func(s tls.ConnectionState) error {
+			return certchain.RequireRoot(cas, s.PeerCertificates, x509.ExtKeyUsageServerAuth, time.Now())
+		}
+	}
 	if r.CertFile != "" {
 		cert, err := textfile.ReadKeyPair(r.CertFile, r.KeyFile)
+		if err == nil && r.CompleteChain {
+			err = certchain.Complete(&cert, r.CAFile)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("cert_file: %w", err)
 		}

@@ -104,6 +104,11 @@ func (c *converter) convertBridgeTLS(b *block, r *bridge.Remote) (scheme string)
 		c.note(caFile, notes.Changed, "the bridge trusts only this file, and not the system's CAs")
 	}
 	r.CAFile = c.requireFile(caFile)
+	r.CompleteChain = caFile.present()
+	r.RequireRoot = !usesSystemCAs // otherwise, the root may be one of the system's
+	if r.RequireRoot {
+		c.noteRootlessCAs(caFile)
+	}
 	r.CertFile = c.requireFile(b.get("bridge_certfile"))
 	r.KeyFile = c.requireFile(b.get("bridge_keyfile"))
 	return "mqtts"

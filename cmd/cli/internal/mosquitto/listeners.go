@@ -231,15 +231,25 @@ func (c *converter) clientCA(l *listener) string {
 	} else if !l.get("cafile").present() {
 		c.refuse(l.get("require_certificate"), "add cafile, with the CAs that sign client certificates")
 	}
-	return c.requireFile(l.get("cafile"))
+	file := c.requireFile(l.get("cafile"))
+	c.noteRootlessCAs(l.get("cafile"))
+	rules := &c.out.Config.OpenSSL
+	rules.StrictCAFiles = append(rules.StrictCAFiles, file)
+	return file
 }
 
 func (c *converter) convertTLS(open []*listener) {
 	var certs, keys []directive
+	rules := &c.out.Config.OpenSSL
 	for _, l := range open {
 		if l.tls {
 			certs = append(certs, l.get("certfile"))
 			keys = append(keys, l.get("keyfile"))
+			for _, d := range []directive{l.get("cafile"), l.get("capath")} {
+				if d.present() && !slices.Contains(rules.ChainSources, d.value) {
+					rules.ChainSources = append(rules.ChainSources, d.value)
+				}
+			}
 		}
 	}
 	c.setFile(c.sameFile(certs), "tls.cert_file")
