@@ -42,13 +42,16 @@ func TestShallowFilesAreNotTooDeep(t *testing.T) {
 	}
 }
 
-// The size limit must also apply to a device file, which reports no size and never reaches EOF.
+// A device file reports no size and never reaches EOF.
 func TestEndlessFilesAreRefused(t *testing.T) {
 	const endless = "/dev/zero"
 	if _, err := os.Stat(endless); err != nil {
 		t.Skip(err)
 	}
-	_ = wantLoadError(t, configs.Sources{File: endless}, "larger than")
-	_ = wantLoadError(t, configs.Sources{Import: elasticmq.Importer(endless, nil)}, "larger than")
-	_ = wantLoadError(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCOUNT_FILE=" + endless}}, "larger than")
+	large := write(t, "large", strings.Repeat("a", 17<<20))
+	for path, want := range map[string]string{endless: "NUL byte", large: "larger than"} {
+		_ = wantLoadError(t, configs.Sources{File: path}, want)
+		_ = wantLoadError(t, configs.Sources{Import: elasticmq.Importer(path, nil)}, want)
+		_ = wantLoadError(t, configs.Sources{Environ: []string{"BROKER_SQS_ACCOUNT_FILE=" + path}}, want)
+	}
 }

@@ -68,7 +68,13 @@ func (d *decoder) parse(text string) (body ast.Node) {
 		d.fail("%s: %w", d.source, err)
 		return nil
 	}
-	tree, err := parser.ParseBytes([]byte(text), 0)
+	text = string(textfile.NormalizeLines([]byte(text))) // the lexer counts CRLF as two line ends in some places
+	tokens, err := tokenize(text)
+	if err != nil {
+		d.fail("%s:%w", d.source, err)
+		return nil
+	}
+	tree, err := parser.Parse(tokens, 0)
 	if err != nil {
 		problem := "invalid YAML"
 		if !d.redact {
@@ -96,7 +102,7 @@ func (d decoder) failAt(n ast.Node, format string, args ...any) {
 	pos := n.GetToken().Position
 	msg := fmt.Sprintf(format, args...)
 	if !d.redact && pos.Line >= 1 && pos.Line <= len(d.lines) && !mayHoldSecret(d.lines[pos.Line-1], d.fields) {
-		msg += fmt.Sprintf("\n    %s\n    %*s", strings.TrimRight(d.lines[pos.Line-1], "\r"), pos.Column, "^")
+		msg += fmt.Sprintf("\n    %s\n    %*s", d.lines[pos.Line-1], pos.Column, "^")
 	}
 	d.fail("%s:%d:%d: %s", d.source, pos.Line, pos.Column, msg)
 }

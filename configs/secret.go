@@ -101,6 +101,9 @@ func (b *builder) readSecretFile(key, path string, v reflect.Value) {
 		b.errs = append(b.errs, b.out.Locate(fmt.Errorf("%s_file: %w", key, err)))
 		return
 	}
+	if strings.TrimSpace(secret) != secret { // cmd.exe writes the space in "echo secret > file"
+		b.warn("%s starts or ends with white space, which is part of the secret", path)
+	}
 	allocate(v).SetString(secret)
 	b.warnIfWorldReadable(path)
 }
@@ -141,8 +144,8 @@ func mayHoldSecret(source string, fields []Field) bool {
 
 // readSecret returns the contents of a file without trailing newlines.
 func readSecret(path string) (string, error) {
-	data, err := textfile.Read(path, maxSecretBytes)
-	return strings.TrimRight(string(data), "\r\n"), err
+	data, err := textfile.ReadUTF8(path, maxSecretBytes)
+	return strings.TrimRight(string(data), "\n"), err
 }
 
 // warnIfWorldReadable warns about a secret file that every user can access. The file is still accepted, because

@@ -258,3 +258,11 @@ func TestSingleBrokerOnADatabaseNeedsNoNameOrSeeds(t *testing.T) {
 		}
 	}
 }
+
+func TestSpaceAroundASecretIsReported(t *testing.T) {
+	path := write(t, "password", "secret \r\n")
+	l := load(t, configs.Sources{Set: []string{"sqs.access_keys=[{id: a, secret_file: " + path + "}]"}})
+	if len(l.Warnings) != 1 || !strings.Contains(l.Warnings[0], "white space") {
+		t.Errorf("warnings are %q, want one about white space", l.Warnings)
+	}
+}

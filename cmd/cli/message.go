@@ -92,7 +92,7 @@ func addPub(
 			return failf(exitUsage,
 				"--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
 		case p.lines:
-			return p.sendLines(textfile.NewReader(std.in), send)
+			return p.sendLines(textfile.Decode(std.in), send)
 		case fromInput:
 			if isTerminal(std.in) {
 				fmt.Fprintln(std.err, "reading the body from the terminal; end with Ctrl-D")
@@ -147,6 +147,10 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 	size := 0
 	for scanner.Scan() {
 		line := bytes.Clone(bytes.TrimPrefix(scanner.Bytes(), []byte(textfile.BOM))) // as in concatenated files
+		// A body may contain NUL, but one at either end is half of a character or line end in UTF-16.
+		if len(bytes.Trim(line, "\x00")) < len(line) {
+			return failf(exitUsage, "standard input %v", textfile.ErrNUL)
+		}
 		if len(batch) > 0 && (len(batch) == pubBatch || size+len(line) > pubBatchSize) {
 			if err := send(batch); err != nil {
 				return err

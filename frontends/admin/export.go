@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/internal/transcode"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // maxExportPage limits the messages in one response of an export.
@@ -105,6 +106,7 @@ func (s *Server) importMessages(
 	var msgs []core.Message
 	var lines []int
 	for i, line := range bytes.Split(body, []byte("\n")) {
+		line = bytes.TrimPrefix(line, []byte(textfile.BOM)) // as in concatenated files
 		if len(bytes.TrimSpace(line)) == 0 {
 			continue
 		}

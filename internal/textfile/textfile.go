@@ -29,15 +29,19 @@ var ErrNUL = errors.New("contains a NUL byte, so it is binary, or UTF-16 without
 // ErrInvalidUTF8 is what a parser reports for a value in another encoding, such as Windows-1252.
 var ErrInvalidUTF8 = errors.New("invalid UTF-8; save the file as UTF-8")
 
-// NewReader returns a reader of the text in r, as UTF-8 without the leading byte order mark. Reading fails with [ErrNUL]
-// when it reaches a NUL.
-func NewReader(r io.Reader) io.Reader { return decode(r, transform.Nop) }
-
-// NewLatin1Reader is like [NewReader] for a format in which text without a byte order mark is ISO-8859-1.
-func NewLatin1Reader(r io.Reader) io.Reader { return decode(r, charmap.ISO8859_1.NewDecoder()) }
+// Decode returns a reader of the text in r, as UTF-8 without the leading byte order mark.
+func Decode(r io.Reader) io.Reader { return decode(r, transform.Nop) }
 
 func decode(r io.Reader, unmarked transform.Transformer) io.Reader {
-	return &reader{decoded: transform.NewReader(r, unicode.BOMOverride(unmarked))}
+	return transform.NewReader(r, unicode.BOMOverride(unmarked))
+}
+
+// NewReader is like [Decode], but reading fails with [ErrNUL] when it reaches a NUL.
+func NewReader(r io.Reader) io.Reader { return &reader{decoded: Decode(r)} }
+
+// NewLatin1Reader is like [NewReader] for a format in which text without a byte order mark is ISO-8859-1.
+func NewLatin1Reader(r io.Reader) io.Reader {
+	return &reader{decoded: decode(r, charmap.ISO8859_1.NewDecoder())}
 }
 
 type reader struct {

@@ -81,7 +81,9 @@ func (p *placeholders) configure(bean *element) {
 	maps.Copy(p.files, inline)
 	for _, location := range locations {
 		values, err := bean.doc.readProperties(bean.doc.dir, location)
-		if err != nil {
+		if errors.Is(err, textfile.ErrNUL) || errors.Is(err, textfile.ErrInvalidUTF8) {
+			bean.fail("%v", err)
+		} else if err != nil {
 			bean.note(notes.Changed, "the properties in %s are not used: %v", location, err)
 			if bean.raw("ignoreResourceNotFound")+bean.raw("ignore-resource-not-found") != "true" {
 				p.missingFile = location
