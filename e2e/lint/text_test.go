@@ -1,15 +1,11 @@
 package lint
 
 import (
-	"crypto/tls"
 	"go/ast"
 	"go/types"
-	"os"
 	"path"
 	"slices"
 	"strings"
-
-	"github.com/leasemq/broker/internal/textfile"
 )
 
 // rawInputs lists the ways to get a file or standard input without package textfile.
