@@ -3601,6 +3601,10 @@ components:
       properties:
         client_id:
           type: string
+        from_key:
+          deprecated: true
+          description: Ignored. Older exports have it.
+          type: boolean
         groups:
           description: Assigned by the authenticator.
           items:
