@@ -7,6 +7,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 )
@@ -38,6 +39,19 @@ func ReadPEM(path string) ([]byte, error) {
 		rest = rest[:start[0]]
 	}
 	return text, nil
+}
+
+// CheckRawPEM returns an error if a library that reads the PEM file by itself would miss one of its blocks.
+func CheckRawPEM(path string) error {
+	if _, err := ReadPEM(path); err != nil {
+		return err
+	}
+	raw, err := os.ReadFile(path)
+	isUTF16 := bytes.IndexByte(raw, 0) >= 0 // ReadPEM has refused any other NUL byte
+	if isUTF16 || bytes.Contains(raw, []byte(BOM)) {
+		return fmt.Errorf("%s has a byte order mark or is UTF-16; save it as UTF-8 without a byte order mark", path)
+	}
+	return err
 }
 
 // ReadKeyPair is like [tls.LoadX509KeyPair], but reads the files with [ReadPEM].

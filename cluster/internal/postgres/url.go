@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/url"
 	"os"
@@ -32,6 +33,13 @@ func (Driver) Address(url string) (string, error) {
 }
 
 func parseURL(url string) (*pgxpool.Config, error) {
+	for _, parameter := range []string{"sslrootcert", "sslcert", "sslkey"} {
+		// The parser reports a file that cannot be opened, unless it does not need that file.
+		err := textfile.CheckRawPEM(fileOf(url, parameter))
+		if _, unopened := errors.AsType[*fs.PathError](err); err != nil && !unopened {
+			return nil, fmt.Errorf("%s: %w", parameter, err)
+		}
+	}
 	config, err := pgxpool.ParseConfig(url)
 	if err != nil && strings.Contains(err.Error(), "failed to configure TLS") && keyHasPassphrase(url) {
 		return nil, fmt.Errorf("sslkey: %w", textfile.ErrPassphrase)
@@ -44,16 +52,19 @@ func parseURL(url string) (*pgxpool.Config, error) {
 	return config, nil
 }
 
-var keyParameter = regexp.MustCompile(`\bsslkey\s*=\s*('[^']*'|[^&\s]+)`)
-
-// keyHasPassphrase reports whether the client key of a connection string is encrypted. The parser reveals neither that
-// nor the key's path.
-func keyHasPassphrase(connection string) bool {
-	path := os.Getenv("PGSSLKEY")
-	if m := keyParameter.FindStringSubmatch(connection); m != nil {
-		path, _ = url.PathUnescape(strings.Trim(m[1], "'"))
+// fileOf returns the path that a connection string or the environment gives for a parameter. The parser does not reveal it.
+func fileOf(connection, parameter string) string {
+	m := regexp.MustCompile(`\b` + parameter + `\s*=\s*('[^']*'|[^&\s]+)`).FindStringSubmatch(connection)
+	if m == nil {
+		return os.Getenv("PG" + strings.ToUpper(parameter))
 	}
-	text, _ := textfile.ReadPEM(path) // an unreadable key has another problem
+	path, _ := url.PathUnescape(strings.Trim(m[1], "'"))
+	return path
+}
+
+// keyHasPassphrase reports whether the client key of a connection string is encrypted.
+func keyHasPassphrase(connection string) bool {
+	text, _ := textfile.ReadPEM(fileOf(connection, "sslkey")) // an unreadable key has another problem
 	return textfile.HasPassphrase(text)
 }
 
