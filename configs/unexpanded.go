@@ -5,23 +5,27 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"unicode"
 )
 
 // variableShapes matches the ways in which shells and template engines refer to a variable. A password can start with $
 // too, so that form needs a typical name.
 const variableShapes = `\$\{[A-Za-z_][^{}]*\}+|\$\([A-Za-z_][^()]*\)|\$?\{\{.+\}\}|<%=.+%>|#\{[\w.]+\}#?|%[A-Z_][A-Z_]\w+%|` +
-	`\$(?i:env):\w+|\$[A-Z][A-Z0-9]*(_[A-Z0-9]+)+|\$[A-Z]*(PASSWORD|PASS|SECRET|TOKEN|KEY)|` +
-	`\$[a-z_]*(password|secret|token)|<(?i:[a-z _-]*(password|secret|token|key)[a-z _-]*)>`
+	`\$(?i:env):\w+|\$[A-Z][A-Z0-9]*(_[A-Z0-9]+)+|\$[A-Z]*(PASSWORD|PASSWD|PASS|PWD|PW|SECRET|TOKEN|KEY)|` +
+	`\$[a-z_]*(password|passwd|_pass|_pwd?|secret|token)|<(?i:[a-z _-]*(password|secret|token|key)[a-z _-]*)>`
 
 var (
 	// secretVariable matches a variable that is a whole secret or a whole part of a URL or a header, and ${NAME} anywhere.
 	secretVariable = regexp.MustCompile(`(^|[\s:=/@])(` + variableShapes + `)($|[\s:,/@&?])|\$\{[A-Z_][A-Z0-9_]+\}`)
 	// pathVariable matches a path that only a shell would complete.
-	pathVariable = regexp.MustCompile(`^(~|\$[A-Za-z_{(]|%\w+%)|\$\{\w+\}`)
+	pathVariable = regexp.MustCompile(`^(~|\$[A-Za-z_{(]|%\w+%)|\$\{\w[^{}]*\}|/\$[A-Z_]+(/|$)|\{\{.+\}\}`)
 )
 
-// CheckPath returns an error if a path relies on the expansion of ~ or of a variable.
+// CheckPath returns an error if a path relies on the expansion of ~ or of a variable, or has a control character.
 func CheckPath(path string) error {
+	if strings.ContainsFunc(path, unicode.IsControl) { // YAML reads "C:\temp" as C:, a tab and "emp"
+		return fmt.Errorf("the path %q contains a control character; write backslashes in single quotes", path)
+	}
 	if pathVariable.MatchString(path) && !strings.HasPrefix(path, "./") {
 		return fmt.Errorf("~ and variables are not expanded in %q: write the full path, or start it with ./ "+
 			"if that is its real name", path)

@@ -17,6 +17,7 @@ func TestPlaceholderIsRefusedAsASecret(t *testing.T) {
 		"${MQ_PASSWORD}", "${pw}", "${PW:-guest}", "${env:PW}", "$MQ_PASSWORD", "$PASSWORD", "$(MQ_PASSWORD)",
 		"$(cat /run/pw)", "%MQ_PASSWORD%", "$env:PW", "{{ .Values.password }}", "${{ secrets.PW }}", "<%= pw %>",
 		"<your-password>", "postgres://mq:${pw}@db/mq", "Authorization=Bearer $API_TOKEN", "prod-${SUFFIX}",
+		"$PW", "$MQPWD", "$mq_pw",
 	} {
 		got := check(inEnvironment(placeholder))
 		if !strings.Contains(got, "use secret_file") || !strings.Contains(got, "variable BROKER_SQS_ACCESS_KEYS") {
@@ -38,12 +39,16 @@ func TestPlaceholderIsRefusedAsASecret(t *testing.T) {
 }
 
 func TestPathThatNeedsAShellIsRefused(t *testing.T) {
-	for _, path := range []string{"~/data", "~", "~ann/data", "$HOME/data", "/srv/${NAME}", `%APPDATA%\data`} {
+	for _, path := range []string{
+		"~/data", "~", "~ann/data", "$HOME/data", "/srv/${NAME}", `%APPDATA%\data`,
+		"/srv/$USER/data", "/srv/${NAME:-a}", "/srv/{{ name }}",
+	} {
 		for _, key := range []string{"storage.dir", "log.audit_file", "tls.key_file"} {
 			wantLoadError(t, configs.Sources{Set: []string{key + "=" + path}}, "not expanded")
 		}
 	}
 	wantLoadError(t, configs.Sources{File: write(t, "a.yaml", "sqs: {access_keys: [{id: a, secret_file: ~/key}]}")}, "not expanded")
+	wantLoadError(t, configs.Sources{File: write(t, "a.yaml", `storage: {dir: "C:\temp"}`)}, "single quotes")
 	for _, path := range []string{"./~/data", `C:\PROGRA~1\data`, `\\host\c$\data`} {
 		load(t, configs.Sources{Set: []string{"storage.dir=" + path}})
 	}

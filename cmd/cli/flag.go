@@ -88,10 +88,10 @@ func (p pathFlag) Set(s string) error {
 
 var (
 	// pairList matches an argument that is nothing but pairs, such as team=a,env=b.
-	pairList = regexp.MustCompile(`^[^=,]+=[^=,{\["]*(,[\w.:/-]+=[^=,]*)+$`)
+	pairList = regexp.MustCompile(`^[^=,]+=[^=,{\["]*(,[\pL\w.:/@-]+=[^=,]*)+$`)
 	// secondPair matches an argument whose value seems to include another pair. A value that is JSON, or that starts with a
 	// pair of its own as in subject=CN=ann,O=example, does not.
-	secondPair = regexp.MustCompile(`^[^=]+=[^={\["]*,\s*[\w.:/-]+=`)
+	secondPair = regexp.MustCompile(`^[^=]+=[^={\["]*,\s*[\pL\w.:/@-]+=`)
 )
 
 // parsePairs parses NAME=VALUE arguments, and comma-separated lists of them. Any other comma is part of the value.

@@ -14,8 +14,17 @@ import (
 var (
 	commentPattern   = regexp.MustCompile(`\s(#(\D|$)|//|/\*|;|--\s)|;(\s|$)`) // "Sensor #5" is a name
 	quotesPattern    = regexp.MustCompile("^[\"`“„«]|^['‘].*['’]|^\\S*[\"`”»]$")
-	invisiblePattern = regexp.MustCompile(`[\p{Cc}\x{A0}\x{200B}\x{2060}\x{FEFF}]`)
-	accessPattern    = regexp.MustCompile(`^(?i:read|write|readwrite|manage|all|deny) `)
+	invisiblePattern = regexp.MustCompile(`[\p{Cc}\x{A0}\x{AD}\x{200B}\x{200E}\x{200F}\x{202A}-\x{202F}\x{2060}\x{FEFF}]`)
+	accessPattern    = regexp.MustCompile(`^(?i:read|write|readwrite|manage|all|deny)\p{Zs}`)
+	remarkPattern    = regexp.MustCompile(`#\s|\s#\d+\s`) // a user or group can be named "C# developers"
+)
+
+// properNamePattern matches a single name with a comma, such as "Doe, John" or "Example, Inc.".
+var properNamePattern = regexp.MustCompile(`^\p{Lu}[^,]*, \p{Lu}[^,]*$`)
+
+var (
+	errComment  = errors.New("the rest of the line is part of the name; put each comment or rule on its own line")
+	errUserList = errors.New("the comma is part of the name; put several users in a group")
 )
 
 // CheckName returns an error if a person would not read all of a name as that name, for example because it ends with a
@@ -27,7 +36,7 @@ func CheckName(name string) error {
 	case invisiblePattern.MatchString(name):
 		return errors.New("a tab or an invisible character is part of the name; separate words with spaces")
 	case commentPattern.MatchString(name):
-		return errors.New("the rest of the line is part of the name; put each comment or rule on its own line")
+		return errComment
 	case quotesPattern.MatchString(name):
 		return errors.New("the quotes are part of the name; remove them")
 	}
@@ -40,10 +49,19 @@ func (u *rule) misreading() error {
 		return err
 	}
 	if accessPattern.MatchString(u.pattern) {
-		return errors.New("the second permission is part of the name; give each rule one permission")
+		return errors.New("a permission is part of the name; write one permission, followed by a plain space")
+	}
+	if strings.Contains(u.pattern, "${") {
+		return errors.New("variables are not expanded; write the name, or %u for the user name")
+	}
+	if u.queue && remarkPattern.MatchString(u.pattern) {
+		return errComment
 	}
 	if u.queue && strings.Contains(u.pattern, ",") {
 		return errors.New("the comma is part of the name; write a rule for each queue, or * in place of the comma")
+	}
+	if u.queue && u.deny && strings.Contains(u.pattern, " ") {
+		return errors.New("the words form one name; write a rule for each queue, or * in place of the space")
 	}
 	return nil
 }
@@ -57,6 +75,8 @@ func checkWording(line string) error {
 		err = errors.New("the line is not valid UTF-8")
 	case kind == "member" && isList(rest):
 		err = errors.New("the comma is part of the name; give each member separately")
+	case kind == "user" && isList(rest) && !properNamePattern.MatchString(rest):
+		err = errUserList
 	case kind == "user", kind == "group", kind == "member":
 		err = CheckName(rest)
 	case kind == "queue", kind == "topic", kind == "pattern":
@@ -118,7 +138,7 @@ func (s *Section) Warnings(name string) (warnings []string) {
 func doubt(line string) string {
 	kind, rest := cutLine(line)
 	if kind == "user" && isList(rest) {
-		return "the comma is part of the name; put several users in a group"
+		return errUserList.Error()
 	}
 	u, err := parseRule(kind, rest)
 	if err != nil {
