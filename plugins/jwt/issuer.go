@@ -112,13 +112,14 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 
 func (i *issuer) loadLocked() error {
 	set, err := loadKeys(&i.Config, i.filter, i.now)
-	i.failing.Store(err != nil)
+	i.failing.Store(set == nil)
+	if set != nil {
+		i.keys.Store(set)
+	}
 	if err != nil {
 		i.log.Warn("loading token signing keys failed", "error", err)
-		return err
 	}
-	i.keys.Store(set)
-	return nil
+	return err
 }
 
 // A keySet is an immutable JSON Web Key Set (RFC 7517).
@@ -161,6 +162,8 @@ func fingerprintOf(key jwt.VerificationKey) fingerprint {
 	return sha256.Sum256(der)
 }
 
+// loadKeys reads the key set. For a file without a usable key, it returns both an error and the empty set, which must take
+// effect: removing the last key revokes it.
 func loadKeys(c *Config, filter *jwks.Filter, now func() time.Time) (set *keySet, err error) {
 	setting := "jwt.jwks_url"
 	source := c.JWKSURL
@@ -175,15 +178,14 @@ func loadKeys(c *Config, filter *jwks.Filter, now func() time.Time) (set *keySet
 	if err == nil {
 		usable, err = filter.Apply(text)
 	}
-	// A provider's empty set must take effect, because it revokes the previous keys.
-	if err == nil && len(usable.IDs) == 0 && c.JWKSFile != "" {
-		err = errors.Join(fmt.Errorf("%s has no usable signing key", source), errors.Join(usable.Skipped...))
-	}
 	if err == nil {
 		set, err = parseKeys(usable)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", setting, err)
+	}
+	if len(usable.IDs) == 0 && c.JWKSFile != "" {
+		return set, errors.Join(fmt.Errorf("%s: %s has no usable signing key", setting, source), errors.Join(usable.Skipped...))
 	}
 	return set, nil
 }

@@ -76,13 +76,17 @@ func TestKeySetWithoutAUsableKey(t *testing.T) {
 		url, file := publish(t, keySetJSON("a"))
 		fromURL := start(t, url, "")
 		fromFile := start(t, "", file)
+		login := expect(t, fromFile, sign("a", nil), nil)
 		replace(t, file, []byte(`{"keys":[`+keys+`]}`))
 		for _, err := range []error{fromFile.CheckFiles(), fromFile.Reload(&fromFile.config)} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: got error %v, want %q", keys, err, want)
 			}
 		}
-		expect(t, fromFile, sign("a", nil), nil)
+		expect(t, fromFile, sign("a", nil), plugins.ErrUnauthenticated)
+		if login.Valid() {
+			t.Errorf("%s: a login outlasted its key", keys)
+		}
 		if err := fromURL.Reload(&fromURL.config); err != nil {
 			t.Fatal(err)
 		}
