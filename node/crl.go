@@ -3,7 +3,6 @@ package node
 import (
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/certchain"
-	"github.com/leasemq/broker/internal/textfile"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -43,11 +41,10 @@ func (l revocationList) current(now time.Time) bool { return !now.Before(l.from)
 // readRevocationLists reads a PEM file with one or more lists. One of the CAs must have signed each.
 func readRevocationLists(path string, cas []*x509.Certificate) (revocationLists, error) {
 	r := revocationLists{byCA: map[caID][]revocationList{}, revokedCAs: map[caID]bool{}}
-	text, err := textfile.ReadPEM(path)
+	blocks, err := certchain.ReadBlocks(path, "X509 CRL")
 	if err != nil {
 		return r, err
 	}
-	blocks := pemBlocks(text, "X509 CRL")
 	if len(blocks) == 0 {
 		return r, fmt.Errorf("%s must contain one or more complete revocation lists in PEM format", path)
 	}
@@ -196,14 +193,4 @@ func missingRevocationLists(c configs.Config, listeners []plugins.Listener) (war
 		}
 	}
 	return warnings
-}
-
-// pemBlocks returns the contents of the PEM blocks of one type.
-func pemBlocks(text []byte, blockType string) (all [][]byte) {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if block.Type == blockType {
-			all = append(all, block.Bytes)
-		}
-	}
-	return all
 }

@@ -102,6 +102,7 @@ func TestImportCompletesTheServerChain(t *testing.T) {
 		"cafile with the root":    {"certfile leaf; cafile all", "b"},
 		"capath":                  {"certfile leaf; capath hashed", "b"},
 		"cafile and capath":       {"certfile leaf; cafile low; capath hashed", "b"},
+		"a missing capath":        {"certfile leaf; cafile chain; capath missing", "b"},
 		"capath without hashes":   {"certfile leaf; capath plain", refused},
 		"a complete certfile":     {"certfile full; cafile cert", "b"},
 		"an intermediate missing": {"certfile leaf; cafile low", refused},
@@ -248,31 +249,48 @@ func issuingPoint(url string, flags ...byte) []pkix.Extension {
 	return []pkix.Extension{{Id: asn1.ObjectIdentifier{2, 5, 29, 28}, Critical: true, Value: wrap(0x30, content)}}
 }
 
-func TestImportAppliesListsWithinTheirScope(t *testing.T) {
-	const url = "https://ca.example.org/1.0/crl"
-	device := func(serial int64, point string) client {
-		c := certified("/CN=b", "b", "secret")
-		c.serial = serial
-		c.point = point
-		return c
+const listURL = "https://ca.example.org/1.0/crl"
+
+// deviceWith returns the client "b" with a certificate that has the given serial number and distribution point.
+func deviceWith(serial int64, point string) client {
+	c := certified("/CN=b", "b", "secret")
+	c.serial = serial
+	c.point = point
+	return c
+}
+
+func TestImportWithAListThatNamesADistributionPoint(t *testing.T) {
+	s := newLoginSite(t, "listener TLS; CERT; crlfile crl; password_file p; acl_file a", loginACL)
+	s.write("crl", s.crlWith(issuingPoint(listURL, 1), s.ca, 0, 2))
+	want := logins{
+		deviceWith(3, listURL): "b", deviceWith(2, listURL): refused,
+		deviceWith(3, listURL+"2"): refused, deviceWith(3, ""): refused,
 	}
+	n := s.startMosquitto()
+	s.check(want)
+	n.Kill()
+	if _, err := s.startLeaseMQ(true); err == nil || !strings.Contains(err.Error(), "names a distribution point") {
+		t.Fatalf("convert: got error %v", err)
+	}
+	_, err := s.startLeaseMQ(false)
+	s.must(err)
+	s.check(want)
+}
+
+func TestImportAppliesListsWithinTheirScope(t *testing.T) {
 	for name, c := range map[string]struct {
 		scope []pkix.Extension
 		want  logins
 	}{
-		"step-ca":                 {issuingPoint(url, 1), logins{device(2, url): refused, device(3, url): "b", device(3, url+"2"): refused}},
-		"only users":              {issuingPoint("", 1), logins{device(2, ""): refused, device(3, ""): "b", device(3, url): "b"}},
-		"only CAs":                {issuingPoint("", 2), logins{device(2, ""): refused, device(3, ""): refused}},
-		"negative serial numbers": {nil, logins{device(-5, ""): refused, device(-2, ""): "b", device(5, ""): "b"}},
+		"only users":              {issuingPoint("", 1), logins{deviceWith(2, ""): refused, deviceWith(3, ""): "b", deviceWith(3, listURL): "b"}},
+		"only CAs":                {issuingPoint("", 2), logins{deviceWith(2, ""): refused, deviceWith(3, ""): refused}},
+		"negative serial numbers": {nil, logins{deviceWith(-5, ""): refused, deviceWith(-2, ""): "b", deviceWith(5, ""): "b"}},
 	} {
 		eachBroker(t, name, func(t *testing.T, start func(*site) *harness.Node) {
 			s := newLoginSite(t, "listener TLS; CERT; crlfile crl; password_file p; acl_file a", loginACL)
 			s.write("crl", s.crlWith(c.scope, s.ca, 0, 2, -5))
 			start(s)
 			s.check(c.want)
-			if name == "step-ca" && !strings.HasSuffix(t.Name(), "/convert") { // a documented difference
-				s.check(logins{device(3, ""): refused})
-			}
 		})
 	}
 }

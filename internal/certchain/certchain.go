@@ -17,18 +17,29 @@ import (
 	"github.com/leasemq/broker/internal/textfile"
 )
 
-// Read returns the certificates in a PEM file. Like [x509.CertPool.AppendCertsFromPEM], it skips malformed ones.
-func Read(path string) (all []*x509.Certificate, _ error) {
+// ReadBlocks returns the contents of the blocks of one type in a PEM file.
+func ReadBlocks(path, blockType string) (all [][]byte, _ error) {
 	text, err := textfile.ReadPEM(path)
 	if err != nil {
 		return nil, err
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
-			all = append(all, cert)
+		if block.Type == blockType {
+			all = append(all, block.Bytes)
 		}
 	}
 	return all, nil
+}
+
+// Read returns the certificates in a PEM file. Like [x509.CertPool.AppendCertsFromPEM], it skips malformed ones.
+func Read(path string) (all []*x509.Certificate, _ error) {
+	blocks, err := ReadBlocks(path, "CERTIFICATE")
+	for _, der := range blocks {
+		if cert, err := x509.ParseCertificate(der); err == nil {
+			all = append(all, cert)
+		}
+	}
+	return all, err
 }
 
 // hashLink matches the names that "openssl rehash" creates. OpenSSL reads no other certificate in a directory.

@@ -3,6 +3,7 @@ package mosquitto
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/asn1"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -50,13 +51,18 @@ type Copy struct {
 
 // ReplaceCertificates prepares an imported configuration for being written as YAML, which cannot express OpenSSL's rules.
 // Where those change the meaning of a file, it makes the setting name an equivalent copy in dir. The caller must write
-// the copies.
+// the copies. It fails if no file is equivalent.
 func ReplaceCertificates(c *configs.Config, dir string) ([]Copy, error) {
 	r := replacer{dir: dir}
 	r.chain(&c.TLS.CertFile, "server", c.OpenSSL.ChainSources...)
 	for name, l := range c.Listeners {
 		r.cas(&l.ClientCAFile, name)
 		c.Listeners[name] = l
+		if namesDistributionPoint(l.ClientCRLFile) {
+			r.errs = append(r.errs, fmt.Errorf("crlfile %s names a distribution point, so Mosquitto refuses certificates "+
+				"that name none, but listeners.%s.client_crl_file would admit them; run the broker with --import instead",
+				l.ClientCRLFile, name))
+		}
 	}
 	if bridges, ok := c.Section("bridge").(*bridge.Config); ok {
 		for i := range bridges.Remotes {
@@ -70,6 +76,33 @@ func ReplaceCertificates(c *configs.Config, dir string) ([]Copy, error) {
 		}
 	}
 	return r.copies, errors.Join(r.errs...)
+}
+
+// oidIssuingDistributionPoint identifies the scope of a revocation list (RFC 5280, section 5.2.5).
+var oidIssuingDistributionPoint = asn1.ObjectIdentifier{2, 5, 29, 28}
+
+// namesDistributionPoint reports whether a revocation list in a file does so. The broker reports an unusable file.
+func namesDistributionPoint(path string) bool {
+	blocks, _ := certchain.ReadBlocks(path, "X509 CRL")
+	for _, der := range blocks {
+		//lint:ignore SA1019 it accepts the same lists as the listeners do
+		crl, err := x509.ParseDERCRL(der)
+		if err != nil {
+			continue
+		}
+		for _, e := range crl.TBSCertList.Extensions {
+			if !e.Id.Equal(oidIssuingDistributionPoint) {
+				continue
+			}
+			var scope struct {
+				Point asn1.RawValue `asn1:"optional,tag:0"`
+			}
+			if _, err := asn1.Unmarshal(e.Value, &scope); err == nil && len(scope.Point.Bytes) > 0 {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 type replacer struct {

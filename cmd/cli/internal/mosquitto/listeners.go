@@ -246,7 +246,9 @@ func (c *converter) convertTLS(open []*listener) {
 			certs = append(certs, l.get("certfile"))
 			keys = append(keys, l.get("keyfile"))
 			for _, d := range []directive{l.get("cafile"), l.get("capath")} {
-				if d.present() && !slices.Contains(rules.ChainSources, d.value) {
+				if _, err := os.Stat(d.value); err != nil && d.name == "capath" {
+					c.note(d, notes.NotNeeded, "Mosquitto also ignores it: %v", err)
+				} else if d.present() && !slices.Contains(rules.ChainSources, d.value) {
 					rules.ChainSources = append(rules.ChainSources, d.value)
 				}
 			}
