@@ -320,3 +320,33 @@ func TestImportWithoutAnyRoot(t *testing.T) {
 	s.must(err)
 	s.checkTLS(want)
 }
+
+func TestImportKeepsTheRestrictionsOfARoot(t *testing.T) {
+	for name, restrict := range map[string]func(*x509.Certificate){
+		"names": func(c *x509.Certificate) { c.ExcludedDNSDomains = []string{"device.example.org"} },
+		"path length": func(c *x509.Certificate) {
+			c.MaxPathLen = 0
+			c.MaxPathLenZero = true
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTLSSite(t, "certfile cert; keyfile key; cafile cas; require_certificate true")
+			root := s.issue("root", nil, restrict)
+			middle := s.issue("middle", root)
+			s.writeCerts("cas", root, middle)
+			if _, err := s.startLeaseMQ(true); err == nil || !strings.Contains(err.Error(), "restricts an intermediate CA") {
+				t.Fatalf("convert: got error %v", err)
+			}
+			want := logins{deviceOf(root, false): "b", deviceOf(middle, false): "b"}
+			if root.MaxPathLenZero {
+				want[deviceOf(middle, false)] = refused
+			}
+			n := s.startMosquitto()
+			s.check(want)
+			n.Kill()
+			_, err := s.startLeaseMQ(false)
+			s.must(err)
+			s.check(want)
+		})
+	}
+}

@@ -3,6 +3,7 @@ package mosquitto
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/asn1"
 	"encoding/pem"
 	"errors"
@@ -78,8 +79,11 @@ func ReplaceCertificates(c *configs.Config, dir string) ([]Copy, error) {
 	return r.copies, errors.Join(r.errs...)
 }
 
-// oidIssuingDistributionPoint identifies the scope of a revocation list (RFC 5280, section 5.2.5).
-var oidIssuingDistributionPoint = asn1.ObjectIdentifier{2, 5, 29, 28}
+// The extensions in sections 4.2.1.10 and 5.2.5 of RFC 5280.
+var (
+	oidNameConstraints          = asn1.ObjectIdentifier{2, 5, 29, 30}
+	oidIssuingDistributionPoint = asn1.ObjectIdentifier{2, 5, 29, 28}
+)
 
 // namesDistributionPoint reports whether a revocation list in a file does so. The broker reports an unusable file.
 func namesDistributionPoint(path string) bool {
@@ -133,13 +137,32 @@ func (r *replacer) chain(setting *string, name string, sources ...string) {
 
 // cas replaces a CA file in which Mosquitto does not trust every certificate.
 func (r *replacer) cas(setting *string, name string) {
-	switch trusted, rootless := splitCAs(*setting); {
+	trusted, rootless := splitCAs(*setting)
+	for _, ca := range trusted {
+		if restrictsIntermediate(ca, trusted) {
+			r.errs = append(r.errs, fmt.Errorf("%s: %q restricts an intermediate CA in the same file, which the result "+
+				"would trust without restriction; run the broker with --import instead", *setting, ca.Subject))
+		}
+	}
+	switch {
 	case len(rootless) == 0:
 	case len(trusted) == 0:
 		r.errs = append(r.errs, fmt.Errorf("%s has no valid root CA, so Mosquitto trusts no certificate; add the root", *setting))
 	default:
 		r.replace(setting, name+"-ca.pem", encodings(trusted))
 	}
+}
+
+// restrictsIntermediate reports whether ca has issued one of cas, and either constrains names or allows no CA below it.
+// A chain that ends at the intermediate escapes both.
+func restrictsIntermediate(ca *x509.Certificate, cas []*x509.Certificate) bool {
+	constrainsNames := slices.ContainsFunc(ca.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(oidNameConstraints) })
+	if !constrainsNames && !ca.MaxPathLenZero {
+		return false
+	}
+	return slices.ContainsFunc(cas, func(child *x509.Certificate) bool {
+		return child.IsCA && !slices.Equal(child.RawSubject, ca.RawSubject) && certchain.Issued(ca, child)
+	})
 }
 
 func (r *replacer) replace(setting *string, name string, certs [][]byte) {
