@@ -128,6 +128,8 @@ func verifyFormat5Queues(t *testing.T, n *harness.Node, f *facts) {
 	attribute := func(queue, name string) string { return sqs.Attributes(t, queueURL(queue))[name] }
 	contains(t, attribute("failing", "RedrivePolicy"), harness.QueueARN+"dead")
 	equal(t, attribute("orders", "VisibilityTimeout"), "43200")
+	// Only the later revision recorded that nobody chose the four days.
+	equal(t, attribute("urgent", "MessageRetentionPeriod") == "345600", strings.Contains(t.Name(), oldestRevision))
 	equal(t, attribute("orders", "ApproximateNumberOfMessagesNotVisible"), "1")
 	equal(t, receive(t, sqs, "orders", 10, "ready")[0].MessageAttributes["color"].StringValue, "red")
 	check(t, sqs.SetVisibility(queueURL("orders"), f.ReceiptHandle, 0))

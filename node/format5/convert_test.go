@@ -2,6 +2,7 @@ package format5
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -166,6 +167,39 @@ func TestRecordsAreConverted(t *testing.T) {
 	}
 	if got := recordsOf(t, fs); !maps.Equal(got, want) {
 		t.Errorf("got the records\n%q, want\n%q", got, want)
+	}
+}
+
+func TestDefaultsAreKeptIfTheStoreRecordsNoChoices(t *testing.T) {
+	for other, want := range map[string]bool{
+		`{"name":"other","config":{}}`:                         true,
+		`{"name":"other","config":{},"creator":""}`:            false,
+		`{"name":"other","config":{"explicit":["retention"]}}`: false,
+	} {
+		fs := oldStore(t, map[string]string{
+			"q" + oldID: "\x01" + `{"name":"q","config":{}}`,
+			"q\x03\x01": "\x01" + other,
+		})
+		_, err := convert(t, fs)
+		check(t, err)
+		if got := recordsOf(t, fs)["q"+newID]; strings.Contains(got, `"keep_defaults":true`) != want {
+			t.Errorf("beside %s, got the record %q", other, got)
+		}
+	}
+}
+
+func TestQueueOfAGroupWithALongNameIsRenamed(t *testing.T) {
+	group := strings.Repeat("g", 201)
+	old := fmt.Sprintf("share/%%%x/a/#", sha256.Sum256([]byte(group)))
+	fs := oldStore(t, map[string]string{
+		"q" + oldID: "\x01" + `{"name":"` + old + `","config":{}}`,
+		"n" + old:   "\x01" + newID,
+	})
+	_, err := convert(t, fs)
+	check(t, err)
+	want := "share/" + state.Key(group) + "/a/#"
+	if got := recordsOf(t, fs); got["n"+want] == "" || !strings.Contains(got["q"+newID], want) {
+		t.Errorf("got the records %q, want the queue %q", got, want)
 	}
 }
 

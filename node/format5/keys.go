@@ -22,6 +22,9 @@ type converter struct {
 	old   *storage.Raw
 	clean bool   // the broker was stopped cleanly
 	term  uint64 // the highest term found so far
+	// recordsChoices is set if any queue records its creator or where its settings come from. The first version of the
+	// format recorded neither.
+	recordsChoices bool
 
 	renamed map[string]string // new queue names, by old name
 	owners  map[string]string // the user of a session or durable subscription, by the old name of its queue

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,6 +22,9 @@ const (
 	globalQueues  = durableQueues + "~/" // durable subscriptions without a client ID
 )
 
+// hashedGroup matches the name of a $share group's queue if a hash replaces the group's name. Format 7 keeps half of it.
+var hashedGroup = regexp.MustCompile(`^share/%([0-9a-f]{32})[0-9a-f]{32}/`)
+
 // queueRecord has the layout of both formats, apart from the two renamed settings in queueConfig.
 type queueRecord struct {
 	Name       string              `json:"name"`
@@ -32,6 +36,8 @@ type queueRecord struct {
 	UsedUntil  int64               `json:"used_until,omitzero"`
 	Placement  *settings.Placement `json:"placement,omitzero"`
 	HomeID     change.QID          `json:"home_id,omitzero"`
+
+	KeepDefaults bool `json:"keep_defaults,omitzero"` // only in format 7
 }
 
 type queueConfig struct {
@@ -79,7 +85,7 @@ func decodeQueue(value []byte) (q queueRecord, err error) {
 }
 
 // queue converts a queue's settings. The core adapts their defaults when it reads them, as it does for early records of
-// format 7.
+// format 7. It must not if the store cannot tell a default from a chosen value.
 func (c *converter) queue(value []byte) ([]byte, error) {
 	q, err := decodeQueue(value)
 	if err != nil {
@@ -97,6 +103,8 @@ func (c *converter) queue(value []byte) ([]byte, error) {
 		if cfg.Attributes["destination.frontend"] == "" {
 			cfg.Attributes["destination.frontend"] = "stomp"
 		}
+	default:
+		q.KeepDefaults = !c.recordsChoices
 	}
 	q.Name = c.queueName(q.Name)
 	cfg.Redelivery.DeadLetterQueue = c.queueName(cfg.Redelivery.DeadLetterQueue)
@@ -115,7 +123,7 @@ func (c *converter) queueName(old string) string {
 	return old
 }
 
-// planNames finds the sessions and durable subscriptions whose queues get another name.
+// planNames finds the sessions and subscriptions whose queues get another name. It also sets recordsChoices.
 func (c *converter) planNames() error {
 	taken := map[string]string{}
 	plan := func(old, name, user string) error {
@@ -147,6 +155,12 @@ func (c *converter) planNames() error {
 		q, err := decodeQueue(value)
 		if err != nil {
 			return fmt.Errorf("cannot convert %s: %w", c.describe(key), err)
+		}
+		if q.Creator != nil || q.Config.Defaults != nil || len(q.Config.Explicit) > 0 {
+			c.recordsChoices = true
+		}
+		if hashedGroup.MatchString(q.Name) {
+			return plan(q.Name, hashedGroup.ReplaceAllString(q.Name, "share/%%${1}/"), "")
 		}
 		if !strings.HasPrefix(q.Name, durableQueues) {
 			return nil
