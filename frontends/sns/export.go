@@ -128,8 +128,7 @@ func (p *Plugin) Import(ctx context.Context, object []byte, dryRun bool) (change
 	if err := im.run(ctx, e, dryRun); err != nil {
 		return nil, nil, err
 	}
-	_, err = s.broker.Record(ctx, prefix) // waits until the changes are durable
-	return im.changes, im.warnings, err
+	return im.changes, im.warnings, awaitChanges(ctx, s.broker)
 }
 
 // topicImport imports one topic.

@@ -135,9 +135,8 @@ func (r *request) serve() (name string, err error) {
 		}
 	}
 	err = r.locked(a.run)
-	// The action may have made or seen a change that is not durable yet. Reading a record waits for all earlier commits.
-	_, barrierErr := r.caller.Record(r.ctx, prefix)
-	return name, cmp.Or(barrierErr, err)
+	// The action may have made or seen a change that is not durable yet.
+	return name, cmp.Or(awaitChanges(r.ctx, r.caller), err)
 }
 
 func (r *request) locked(run func(*request) error) error {

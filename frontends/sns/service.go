@@ -177,6 +177,11 @@ func commit(tx *core.Tx) error {
 	return tx.CommitAsync(func([]core.Published, error) {})
 }
 
+// awaitChanges waits until the records of all topics and subscriptions are durable, as a read of them does.
+func awaitChanges(ctx context.Context, c *core.Client) error {
+	return c.Records(ctx, prefix, "", func(string, []byte) bool { return false })
+}
+
 // replace makes next the core's subscription in place of *active, which may be nil, and commits tx. It checks the quotas
 // unless c acts as the broker. After an error, nothing has changed.
 func (s *service) replace(c *core.Client, active **core.Subscribed, next core.Subscription, tx *core.Tx) error {

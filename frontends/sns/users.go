@@ -72,8 +72,7 @@ func (s *service) ReplaceUsers(ctx context.Context, replace func(access.User) ac
 	for _, sub := range s.allSubscriptions() {
 		errs = errors.Join(errs, s.replaceUsersOf(ctx, sub.ID, replace))
 	}
-	_, err := s.broker.Record(ctx, prefix) // waits until the changes are durable
-	return errors.Join(errs, err)
+	return errors.Join(errs, awaitChanges(ctx, s.broker))
 }
 
 func (s *service) replaceUsersOf(ctx context.Context, id string, replace func(access.User) access.User) error {

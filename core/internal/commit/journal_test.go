@@ -47,7 +47,7 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 	for writes := 1; writes <= 3; writes++ {
 		j := newTestJournal(nil, 1)
-		batch, le := &Batch{n: 1}, &lanes.Lease{Seq: 1}
+		batch, le := &Batch{n: 1, id: 1}, &lanes.Lease{Seq: 1}
 		for range writes {
 			j.PutState(batch, le, change.MessageState{})
 		}

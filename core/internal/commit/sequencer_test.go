@@ -186,3 +186,32 @@ func TestPanicDoesNotCommitHalfOfAnOperation(t *testing.T) {
 		}
 	}
 }
+
+func TestBarrierCoversMemoryBatches(t *testing.T) {
+	for _, followsCommit := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			seq, disk := startManual(t, Config{})
+			op := Operation{Order: new(Order), InMemory: true}
+			if followsCommit {
+				write(t, seq, false, make(chan change.Seq, 1))
+				op.After = 1
+			}
+			batch, err := seq.BeginOperation(op)
+			check(t, err)
+			batch.OnAck(func(error) {})
+			result := batch.Result()
+			seq.EndOperation(true) // lazy, so that only the barrier hurries it
+			if barrier := seq.Barrier(); barrier != result {
+				t.Errorf("following a commit = %v: the barrier is not the result of the memory batch", followsCommit)
+			}
+			if followsCommit {
+				disk.finish()
+			}
+			began := time.Now()
+			check(t, result.Wait())
+			if waited := time.Since(began); waited > 0 {
+				t.Errorf("the barrier waited for %v", waited)
+			}
+		})
+	}
+}
