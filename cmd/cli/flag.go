@@ -94,17 +94,22 @@ var (
 	secondPair = regexp.MustCompile(`^[^=]+=[^={\["]*,\s*[\pL\w.:/@-]+=`)
 )
 
-// parsePairs parses NAME=VALUE arguments, and comma-separated lists of them. Any other comma is part of the value.
+// parsePairs parses NAME=VALUE arguments, and comma-separated lists of them. Any other comma is part of the value, and so is
+// one after a backslash.
 func parsePairs(flag string, list []string) (map[string]string, error) {
 	out := map[string]string{}
 	for _, argument := range list {
-		pairs := []string{argument}
-		if pairList.MatchString(argument) {
-			pairs = strings.Split(argument, ",")
-		} else if secondPair.MatchString(argument) {
-			return nil, failf(exitUsage, "%s %q looks like several pairs; repeat the flag for each", flag, argument)
+		const escapedComma = "\x00" // no argument can contain it
+		text := strings.ReplaceAll(argument, `\,`, escapedComma)
+		pairs := []string{text}
+		if pairList.MatchString(text) {
+			pairs = strings.Split(text, ",")
+		} else if secondPair.MatchString(text) {
+			return nil, failf(exitUsage, `%s %q looks like several pairs; repeat the flag for each, or write \, for a comma`,
+				flag, argument)
 		}
 		for _, pair := range pairs {
+			pair = strings.ReplaceAll(pair, escapedComma, ",")
 			name, value, ok := strings.Cut(pair, "=")
 			if !ok || strings.TrimSpace(name) == "" {
 				return nil, failf(exitUsage, "%s %q is not of the form NAME=VALUE", flag, pair)

@@ -30,6 +30,7 @@ func TestCommasInPairs(t *testing.T) {
 		"subject=CN=ann,O=b":    {"subject": "CN=ann,O=b"},
 		`json={"a":"b,c=d"}`:    {"json": `{"a":"b,c=d"}`},
 		"url=http://h/?a=1,b=2": {"url": "http://h/?a=1,b=2"},
+		`accept=text/html\,q=1`: {"accept": "text/html,q=1"},
 		"team=a, env=b":         nil,
 		"team=a,b,env=c":        nil,
 		"=a":                    nil,

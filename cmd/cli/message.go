@@ -71,7 +71,7 @@ func addPub(
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
-	f.StringArrayVar(&p.attributes, "attribute", nil, "message attribute as `NAME=VALUE`; repeatable")
+	f.StringArrayVar(&p.attributes, "attribute", nil, "message attribute as `NAME=VALUE`; repeatable; write \\, for a comma before another NAME=")
 	f.StringVar(&p.message.Group, "group", "", "message group")
 	f.StringVar(&p.message.DedupID, "dedup-id", "", "deduplication ID")
 	f.StringVar(&p.message.ContentType, "content-type", "", "MIME type of the body")

@@ -54,7 +54,7 @@ func TestDisableCheckRefusesClustersAndFiles(t *testing.T) {
 	}
 	backup := crashedStore(t, "seeded/user", `{"kind":"seeded","name":"user"}`)
 	withFile := crashedStore(t, "configured/user", `{"kind":"configured","name":"user","source":{"file":"users"}}`)
-	for dir, want := range map[string]string{shard: "a cluster cannot", backup: "a cluster cannot", withFile: "entries from users"} {
+	for dir, want := range map[string]string{shard: "a cluster cannot", backup: "a cluster cannot", withFile: "users turned the check on"} {
 		if _, err := disableLogins(dir); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want one with %q", err, want)
 		}
