@@ -130,6 +130,7 @@ func (w *crashDriver) send(y *driverQueue, n int, awaited bool) {
 	msgs := make([]core.Message, len(ps))
 	for i := range ps {
 		ps[i] = w.newMessage(y)
+		ps[i].msg.NonPersistent = ps[0].msg.ID[0]%2 == 0 // for half of the sends
 		msgs[i] = ps[i].msg
 	}
 	if y.cfg.Kind != settings.KindFIFO {
@@ -353,12 +354,13 @@ func (w *crashDriver) received(r *received, d *core.Delivery) error {
 }
 
 // checkLease checks two things about a delivery:
-//   - The message, and its delivery record if one is required, were durable before the delivery.
+//   - A persistent message, and the delivery record if one is required, were durable before the delivery.
 //   - No live session still holds the message or, on a FIFO queue, its message group.
 func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) (err error) {
 	ref, cfg := d.Receipt.Ref, &r.driverQueue.cfg
 	w.tap.withLedgers(func(durable, head *ledger) {
-		if head.where[d.ID] == ref && durable.where[d.ID] != ref {
+		mayBeEarly := p.msg.NonPersistent && p.queue == r.driverQueue.name && ref.Place.Kind == core.PlaceTail
+		if !mayBeEarly && head.where[d.ID] == ref && durable.where[d.ID] != ref {
 			err = errors.New("delivered before it was durable")
 			return
 		}

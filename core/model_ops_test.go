@@ -186,8 +186,10 @@ func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 
 func (r *modelRun) messages(t *rapid.T, q *mQueue) []core.Message {
 	msgs := make([]core.Message, rapid.IntRange(1, 5).Draw(t, "messages"))
+	nonPersistent := rapid.Bool().Draw(t, "non-persistent")
 	for i := range msgs {
 		msgs[i] = r.message(t, q)
+		msgs[i].NonPersistent = nonPersistent
 	}
 	return msgs
 }
