@@ -26,7 +26,7 @@ type comparison struct {
 	broker, baseline, installed string
 	suite, pattern              string
 	runs                        int
-	runsGiven                   bool
+	runsGiven, suiteGiven       bool
 	duration, jvmWarmup         time.Duration
 	list, update                bool
 
@@ -54,13 +54,14 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.progress = cmd.ErrOrStderr()
 			c.runsGiven = cmd.Flags().Changed("runs")
+			c.suiteGiven = cmd.Flags().Changed("suite")
 			list, err := c.selectWorkloads()
 			if err != nil {
 				return err
 			}
 			if c.list {
 				for _, w := range list {
-					cmd.Printf("%-24s%s\n", w.name, w.args)
+					cmd.Printf("%-40s%s\n", w.name, w.args)
 				}
 				return nil
 			}
@@ -80,7 +81,8 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&c.suite, "suite", "brokers",
 		"brokers (other brokers) or production (slow disk, TLS, tail latency and cluster)")
-	f.StringVar(&c.baseline, "baseline", "", "compare with this LeaseMQ `BINARY` instead of running a --suite")
+	f.StringVar(&c.baseline, "baseline", "",
+		"compare with this LeaseMQ `BINARY`: on its own or, with --suite, as one more broker")
 	f.StringVar(&c.broker, "broker", "",
 		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
@@ -94,7 +96,6 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
 	f.BoolVar(&c.update, "update", false,
 		"replace the rows of the completed workloads in the documentation; run this in the root of the repository")
-	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
 	return cmd
 }
@@ -104,7 +105,7 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 	switch {
 	case c.runs < 1 || c.duration <= 0 || c.jvmWarmup < 0:
 		return nil, errors.New("--runs and --duration must be positive, and --jvm-warmup must not be negative")
-	case c.baseline != "":
+	case c.baseline != "" && !c.suiteGiven:
 		list = c.baselineSuite()
 	case c.suite == "brokers":
 		list = c.brokersSuite()
@@ -112,6 +113,9 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 		list = c.productionSuite()
 	default:
 		return nil, fmt.Errorf("invalid --suite %q: use brokers or production", c.suite)
+	}
+	if c.baseline != "" && c.suiteGiven {
+		addBaseline(list, c.baseline)
 	}
 	if _, err := os.Stat(performancePage); c.update && err != nil {
 		return nil, fmt.Errorf("--update must run in the root of the repository: %w", err)
@@ -221,7 +225,7 @@ func (c *comparison) runOnce(
 	}
 	server := c.running[k]
 	m.version = server.Version
-	if firstRound && k.fsyncDelay > 0 {
+	if firstRound && k.fsyncDelay > 0 && !k.skipsFsync {
 		if err := server.checkWaitsForFsync(ctx, main.o.Protocol, k); err != nil {
 			return m, err
 		}
@@ -237,8 +241,8 @@ func (c *comparison) runOnce(
 		}
 	}
 	var group errgroup.Group
-	if k.beside != "" {
-		group.Go(func() (err error) { m.beside, err = server.run(ctx, k.beside, k, duration); return err })
+	if beside := cmp.Or(w.beside, k.beside); beside != "" {
+		group.Go(func() (err error) { m.beside, err = server.run(ctx, beside, k, duration); return err })
 	}
 	runtime.GC() // Free the previous run's buffers now, not during the measurement.
 	m.result, err = main.runOn(ctx, server)
@@ -261,15 +265,7 @@ func (s *instance) checkWaitsForFsync(ctx context.Context, protocol string, k *c
 	const delay = 50 * time.Millisecond
 	s.disk.SetDelay(delay)
 	defer s.disk.SetDelay(k.fsyncDelay)
-	// ActiveMQ skips the write if a consumer is faster.
-	line := protocol + " --producers 1 --consumers 0 --queues 1 --window 1"
-	switch protocol {
-	case "mqtt":
-		line = "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1" // Without a subscriber, nothing is stored.
-	case "sqs":
-		line = singleSQS
-	}
-	res, err := s.run(ctx, line+" --count 7", k, time.Second)
+	res, err := s.run(ctx, durableProducer(protocol)+" --count 7", k, time.Second)
 	if err != nil {
 		return err
 	}

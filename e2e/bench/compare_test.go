@@ -18,7 +18,7 @@ func TestEveryWorkloadHasValidArguments(t *testing.T) {
 	c := &comparison{}
 	for _, w := range slices.Concat(c.brokersSuite(), c.baselineSuite(), c.productionSuite()) {
 		for _, k := range w.contenders {
-			for i, line := range []string{w.args, w.before, k.beside} {
+			for i, line := range []string{w.args, w.before, w.beside, k.beside} {
 				if i > 0 && line == "" {
 					continue
 				}
@@ -43,6 +43,32 @@ func TestCompareAlternatesBetweenBinaries(t *testing.T) {
 			t.Fatalf("%q is missing or out of order:\n%s", want, &out)
 		}
 	}
+}
+
+func TestBaselineJoinsASuite(t *testing.T) {
+	c := &comparison{
+		baseline: "old", suite: "brokers", suiteGiven: true, pattern: "slow-mqtt-connect-beside",
+		runs: 1, duration: time.Second,
+	}
+	list, err := c.selectWorkloads()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if k := list[0].contenders; len(k) != 3 || k[0].binary != "" || k[2].binary != "old" || k[2].fsyncDelay != slowFsync {
+		t.Errorf("got %d contenders ending with %+v, want the baseline on a slow disk as the third", len(k), k[len(k)-1])
+	}
+}
+
+func TestBesideIsComparedWithAlone(t *testing.T) {
+	measured := func(name string, a, b float64) outcome {
+		return outcome{Name: name, Metrics: []metric{metricRate}, Entries: []entry{
+			{Name: "a", Samples: map[metric][]float64{metricRate: {a}}},
+			{Name: "b", Samples: map[metric][]float64{metricRate: {b}}},
+		}}
+	}
+	var out bytes.Buffer
+	printOutcomes(&out, []outcome{measured("x", 100, 200), measured("x-beside", 90, 20)})
+	wantText(t, strings.Join(strings.Fields(out.String()), " "), "x-beside Rate beside / rate alone a 0.90 b 0.10")
 }
 
 func TestCompareKeepsResultsWhenAContenderFails(t *testing.T) {

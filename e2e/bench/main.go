@@ -1,4 +1,4 @@
-// Command broker-bench is a load generator for SQS, STOMP, MQTT and OpenWire servers and for the queue core.
+// Command broker-bench is a load generator for SQS, STOMP, MQTT, OpenWire and AMQP servers and for the queue core.
 //
 // All protocols share the runner (runner.go). It paces the producers, checks the delivered messages and takes the
 // measurements. Each protocol has a driver, which only sends and receives. The "compare" command (compare.go) runs
@@ -50,7 +50,7 @@ type loadCommand struct {
 func loadCommands() map[string]loadCommand {
 	commands := map[string]loadCommand{}
 	protocols := []func(*options) (*cobra.Command, driver){
-		coreCommand, sqsCommand, stompCommand, mqttCommand, openWireCommand,
+		coreCommand, sqsCommand, stompCommand, mqttCommand, openWireCommand, amqpCommand,
 	}
 	for _, protocol := range protocols {
 		o := &options{Batch: 1, Window: 1, Ahead: 1000}
@@ -66,7 +66,7 @@ func loadCommands() map[string]loadCommand {
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	root := &cobra.Command{
 		Use: "broker-bench",
-		Long: "Benchmark LeaseMQ or any other SQS, STOMP, MQTT or OpenWire server.\n\n" +
+		Long: "Benchmark LeaseMQ or any other SQS, STOMP, MQTT, OpenWire or AMQP 1.0 server.\n\n" +
 			"The exit code is 1 if a request fails or a message is lost, duplicated, corrupt or out of order.",
 		SilenceErrors: true,
 		SilenceUsage:  true,

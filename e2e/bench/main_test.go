@@ -72,6 +72,14 @@ func TestDriversDeliverEveryMessage(t *testing.T) {
 		"stomp --spawn --memory --secure":                                     1,
 		"mqtt --spawn --memory --secure":                                      1,
 		"openwire --spawn --memory --secure --prefetch 10":                    1,
+		"openwire --spawn --memory --persistent=false --reply":                1,
+		"openwire --spawn --memory --topics --queues 2":                       2,
+		"openwire --spawn --memory --topics --queues 2 --selectors":           1,
+		"amqp --spawn --memory --secure --prefetch 10":                        1,
+		"amqp --spawn --memory --persistent=false --reply":                    1,
+		"sqs --spawn --memory --json --fifo":                                  1,
+		"mqtt --spawn --memory --subtopics 7 --clean-subscribers 2":           1,
+		"mqtt --spawn --memory --filters 20":                                  0,
 		"core --memory --consumers 0":                                         0,
 		"sqs --spawn --memory --rate 5000":                                    1,
 		"sqs --spawn --batch 10 --fifo --groups 2 --backlog":                  1,
@@ -91,6 +99,14 @@ func TestDriversDeliverEveryMessage(t *testing.T) {
 			}
 			wantText(t, output, "P99.9", "333 sent", " 0 lost")
 		})
+	}
+}
+
+func TestTransactionsDeliverEveryMessage(t *testing.T) {
+	tier.Integration(t)
+	res, output := bench(t, exitOK, "openwire --spawn --memory --transaction 7 --window 1 --warmup 0s --duration 200ms")
+	if c := res.Check; c.Sent == 0 || c.Sent%7 != 0 || c.Received != c.Sent {
+		t.Errorf("want whole transactions to be sent and received: %s", output)
 	}
 }
 

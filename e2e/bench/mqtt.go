@@ -10,6 +10,8 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strconv"
+	"sync/atomic"
 
 	"github.com/mochi-mqtt/server/v2/packets"
 	"github.com/spf13/cobra"
@@ -32,9 +34,13 @@ type mqttDriver struct {
 	Persistent bool   `json:"persistent"`
 	Share      bool   `json:"share"`
 	ReceiveMax uint16 `json:"receive_max"`
+	Clean      int    `json:"clean_subscribers,omitempty"`
+	Subtopics  int    `json:"subtopics,omitempty"`
+	Filters    int    `json:"filters,omitempty"`
 
 	o                  *options
 	username, password string
+	sessions           atomic.Int64 // Sessions started with --filters.
 }
 
 func mqttCommand(o *options) (*cobra.Command, driver) {
@@ -55,6 +61,10 @@ func mqttCommand(o *options) (*cobra.Command, driver) {
 	f.Uint8Var(&d.QoS, "qos", 1, "quality of service: 0, 1 or 2")
 	f.BoolVar(&d.Persistent, "persistent", true,
 		"give subscribers persistent sessions; with --idle, the default is false")
+	f.IntVar(&d.Clean, "clean-subscribers", 0, "number of subscribers that have clean sessions despite --persistent")
+	f.IntVar(&d.Subtopics, "subtopics", 0, "publish to this many subtopics in turn, and subscribe with a wildcard")
+	f.IntVar(&d.Filters, "filters", 0,
+		"instead of publishing, start new sessions that subscribe to this many filters, and count the subscriptions")
 	f.BoolVar(&d.Share, "share", false, "use one shared subscription per topic")
 	f.Uint16Var(&d.ReceiveMax, "receive-max", 100, "maximum unacknowledged messages per subscriber (MQTT 5)")
 	f.StringVar(&d.username, "username", "", "user name")
@@ -76,18 +86,31 @@ func (d *mqttDriver) configure() error {
 	if d.QoS > 2 {
 		return fmt.Errorf("invalid --qos %d: use 0, 1 or 2", d.QoS)
 	}
+	if min(d.Clean, d.Subtopics, d.Filters) < 0 || d.Filters > maxWindow {
+		return fmt.Errorf("--clean-subscribers and --subtopics must not be negative, and --filters must be 0 to %d",
+			maxWindow)
+	}
+	if d.Filters > 0 {
+		d.o.Batch = d.Filters
+		d.o.Consumers = 0
+	}
+	d.o.unacknowledged = d.QoS == 0
 	return nil
 }
 
 func (*mqttDriver) setup(context.Context) error { return nil }
 
-// cleanup deletes the consumers' persistent sessions from the server. It reconnects with each consumer's client ID and
-// asks for a clean session, which discards the old one.
+// cleanup deletes the persistent sessions from the server. It reconnects with each session's client ID and asks for a
+// clean session, which discards the old one.
 func (d *mqttDriver) cleanup(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for i := 0; d.Persistent && i < d.o.Consumers; i++ {
-		c, err := d.dial(ctx, "s", i, false)
+	role, n := "s", d.o.Consumers
+	if d.Filters > 0 {
+		role, n = "persistent", int(d.sessions.Load())
+	}
+	for i := 0; d.Persistent && i < n; i++ {
+		c, err := d.dial(ctx, role, i, false)
 		if err != nil {
 			return err
 		}
@@ -130,7 +153,12 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 		connect.Properties.SessionExpiryIntervalFlag = true
 		connect.Properties.SessionExpiryInterval = sessionExpirySeconds
 	}
-	ack, err := c.request(connect.ConnectEncode, packets.Connack, (*packets.Packet).ConnackDecode)
+	var b bytes.Buffer
+	if err := connect.ConnectEncode(&b); err != nil {
+		return nil, err
+	}
+	c.replies = b.Bytes()
+	ack, err := c.response(packets.Connack, (*packets.Packet).ConnackDecode)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
 	}
@@ -142,9 +170,15 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 }
 
 func (d *mqttDriver) connect(ctx context.Context, p *producer) (sender, error) {
+	if d.Filters > 0 {
+		return &sessionStarter{ctx: ctx, d: d, producer: p}, nil
+	}
 	c, err := d.dial(ctx, "p", p.index, false)
 	if err != nil {
 		return nil, err
+	}
+	for i := range d.Subtopics {
+		c.subtopics = append(c.subtopics, []byte(string(c.topic)+"/"+strconv.Itoa(i)))
 	}
 	if c.serverReceiveMax > 0 {
 		p.window = min(p.window, c.serverReceiveMax)
@@ -155,12 +189,15 @@ func (d *mqttDriver) connect(ctx context.Context, p *producer) (sender, error) {
 }
 
 func (d *mqttDriver) subscribe(ctx context.Context, to *consumer) (func(), error) {
-	c, err := d.dial(ctx, "s", to.index, d.Persistent)
+	c, err := d.dial(ctx, "s", to.index, d.Persistent && to.index >= d.Clean)
 	if err != nil {
 		return nil, err
 	}
 	if d.o.Subscribed {
 		filter := string(c.topic)
+		if d.Subtopics > 0 {
+			filter += "/+"
+		}
 		if d.Share {
 			filter = "$share/bench/" + filter
 		}
@@ -180,6 +217,8 @@ type mqttConn struct {
 	version          wire.Version
 	qos              byte
 	topic            []byte
+	subtopics        [][]byte // If there are any, a publisher uses them in turn.
+	sent             int
 	serverReceiveMax int       // The server's limit on unacknowledged publishes; zero means unlimited.
 	producer         *producer // Nil on a subscriber's connection.
 }
@@ -207,15 +246,8 @@ func (c *mqttConn) readPacket() error {
 	return err
 }
 
-// request sends a handshake packet and decodes the response, which must have the expected packet type.
-func (c *mqttConn) request(
-	encode func(*bytes.Buffer) error, want byte, decode func(*packets.Packet, []byte) error,
-) (*packets.Packet, error) {
-	var b bytes.Buffer
-	if err := encode(&b); err != nil {
-		return nil, err
-	}
-	c.replies = append(c.replies, b.Bytes()...)
+// response sends the buffered handshake packets and decodes the next response, which must have the expected type.
+func (c *mqttConn) response(want byte, decode func(*packets.Packet, []byte) error) (*packets.Packet, error) {
 	if err := c.readPacket(); err != nil {
 		return nil, err
 	}
@@ -224,22 +256,6 @@ func (c *mqttConn) request(
 	}
 	response := &packets.Packet{FixedHeader: packets.FixedHeader{Type: want}, ProtocolVersion: byte(c.version)}
 	return response, decode(response, c.packet.Body)
-}
-
-// subscribe adds a subscription with the connection's QoS.
-func (c *mqttConn) subscribe(filter string) error {
-	subscribe := packets.Packet{
-		FixedHeader: packets.FixedHeader{Type: packets.Subscribe, Qos: 1}, ProtocolVersion: byte(c.version),
-		PacketID: 1, Filters: packets.Subscriptions{{Filter: filter, Qos: c.qos}},
-	}
-	ack, err := c.request(subscribe.SubscribeEncode, packets.Suback, (*packets.Packet).SubackDecode)
-	if err != nil {
-		return fmt.Errorf("subscribe: %w", err)
-	}
-	if !bytes.Equal(ack.ReasonCodes, []byte{c.qos}) {
-		return refusalf("server did not grant QoS %d for %q: code %#x", c.qos, filter, ack.ReasonCodes)
-	}
-	return nil
 }
 
 func (c *mqttConn) unexpectedPacket() error {
@@ -251,6 +267,10 @@ func (c *mqttConn) unexpectedPacket() error {
 
 func (c *mqttConn) send(slot int, batch []message) error {
 	publish := wire.Outgoing{Topic: c.topic, ID: uint16(slot + 1), QoS: c.qos, Payload: batch[0].body}
+	if n := len(c.subtopics); n > 0 {
+		publish.Topic = c.subtopics[c.sent%n]
+	}
+	c.sent++
 	c.out = publish.Append(c.out, c.version)
 	if err := c.flushIfFull(); err != nil || c.qos > 0 {
 		return err

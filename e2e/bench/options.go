@@ -34,6 +34,8 @@ type options struct {
 	Backlog      bool          `json:"backlog,omitempty"`
 	FIFO         bool          `json:"fifo,omitempty"`
 	Groups       int           `json:"groups,omitempty"`
+	Selectors    bool          `json:"selectors,omitempty"` // The consumers of a destination get its messages in turn.
+	JSON         bool          `json:"json_bodies,omitempty"`
 	Idle         int           `json:"idle,omitempty"`
 	HeartBeat    time.Duration `json:"heart_beat_ns,omitempty"`
 	Subscribed   bool          `json:"subscribed,omitempty"`
@@ -46,12 +48,13 @@ type options struct {
 	FsyncDelay   time.Duration `json:"fsync_delay_ns,omitempty"`
 
 	// If ordered is true, the benchmark checks that a consumer gets each producer's messages in the order sent.
-	ordered     bool
-	textBodies  bool // The protocol cannot carry arbitrary bytes.
-	skipCleanup bool // The server is discarded after the run, so its queues and sessions need not be deleted.
-	prefix      string
-	drain       time.Duration
-	onSample    func() error // If set, it is called at the start and at the end of the measured interval.
+	ordered        bool
+	textBodies     bool // The protocol cannot carry arbitrary bytes.
+	unacknowledged bool // The server does not acknowledge sends, so they have no latency.
+	skipCleanup    bool // The server is discarded after the run, so its queues and sessions need not be deleted.
+	prefix         string
+	drain          time.Duration
+	onSample       func() error // If set, it is called at the start and at the end of the measured interval.
 
 	address    string // The server's host:port.
 	pids       []int
@@ -74,6 +77,7 @@ func (o *options) addCommonFlags(cmd *cobra.Command) {
 	o.Protocol = cmd.Name()
 	o.given = f.Changed
 	f.IntVar(&o.Size, "size", 200, "body size in bytes")
+	f.BoolVar(&o.JSON, "json", false, "send JSON documents instead of random bodies")
 	f.Float64Var(&o.Rate, "rate", 0,
 		"total messages per second, sent on a fixed schedule (default: as fast as possible)")
 	f.Int64Var(&o.Count, "count", 0, "send this many messages in total instead of running for --duration")
@@ -175,6 +179,7 @@ func (o *options) validate() error {
 		o.Consumers, n)
 	require(o.Size >= stampBytes && o.Size <= maxBodyBytes, "invalid --size %d: use %d to %d",
 		o.Size, stampBytes, maxBodyBytes)
+	require(!o.JSON || o.Size >= minJSONBytes, "invalid --size %d: use at least %d with --json", o.Size, minJSONBytes)
 	require(o.Window > 0 && o.Window <= maxWindow, "invalid --window %d: use 1 to %d", o.Window, maxWindow)
 	require(o.Batch > 0, "invalid --batch %d: use at least 1", o.Batch)
 	require(!o.FIFO || o.Groups > 0, "invalid --groups %d: use at least 1", o.Groups)
@@ -225,7 +230,9 @@ func (o *options) destination(index int) string {
 // copies returns how many times each message should be delivered.
 func (o *options) copies() int {
 	if o.Fanout {
-		return o.Consumers / o.Destinations
+		return o.consumersPerDestination()
 	}
 	return min(o.Consumers, 1)
 }
+
+func (o *options) consumersPerDestination() int { return o.Consumers / o.Destinations }

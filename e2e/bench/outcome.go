@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"strings"
 	"text/tabwriter"
 	"time"
 )
@@ -27,12 +28,13 @@ const (
 	metricRSS         metric = "Final RSS (MB)"
 	metricRSSBefore   metric = "RSS after 64 KiB bodies (MB)"
 	metricBacklogRate metric = "Backlog growth (MB/s)"
+	metricBesideRate  metric = "Durable producer's messages/s"
 )
 
 // measurement holds the results of one run.
 type measurement struct {
 	*result
-	before, beside *result // The results of workload.before and contender.beside, or nil.
+	before, beside *result // The results of the "before" and "beside" command lines, or nil.
 	version        string
 	warmup         *warmup // Nil unless a JVM was warmed up before this run.
 }
@@ -53,13 +55,14 @@ func (m measurement) values() map[metric]float64 {
 			v[metricP999] = l.P999
 		}
 	}
-	if m.Options.Protocol == "mqtt" && m.Driver.(*mqttDriver).QoS == 0 {
-		delete(v, metricSendP50) // QoS 0 has no acknowledgement to wait for.
+	if m.Options.unacknowledged {
+		delete(v, metricSendP50)
 	}
 	if m.before != nil {
 		v[metricRSSBefore] = float64(m.before.ServerMemory.RSS) / 1e6
 	}
 	if m.beside != nil {
+		v[metricBesideRate] = m.beside.PerSecond
 		v[metricBacklogRate] = m.beside.PerSecond * float64(m.beside.Options.Size) / 1e6
 	}
 	return v
@@ -154,7 +157,8 @@ func formatCount(n int) string {
 	return s
 }
 
-// printOutcomes prints each median, and the first contender's median divided by each of the others.
+// printOutcomes prints each median, and the first contender's median divided by each of the others. If a
+// workload ran both beside a durable producer and alone, it also prints the ratio of those two rates.
 func printOutcomes(out io.Writer, outcomes []outcome) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	defer w.Flush()
@@ -165,12 +169,21 @@ func printOutcomes(out io.Writer, outcomes []outcome) {
 		if len(others) == 0 {
 			others = []entry{{Name: "-"}}
 		}
-		for _, b := range others {
-			for _, m := range o.Metrics {
-				x := a.median(m)
-				y := b.median(m)
+		base, beside := strings.CutSuffix(o.Name, besideSuffix)
+		alone := slices.IndexFunc(outcomes, func(other outcome) bool { return other.Name == base })
+		for i, b := range others {
+			row := func(m metric, x, y float64) {
 				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
 					o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
+			}
+			for _, m := range o.Metrics {
+				row(m, a.median(m), b.median(m))
+			}
+			if beside && alone >= 0 {
+				share := func(i int) float64 {
+					return o.Entries[i].median(metricRate) / outcomes[alone].Entries[i].median(metricRate)
+				}
+				row("Rate beside / rate alone", share(0), share(i+1))
 			}
 		}
 	}

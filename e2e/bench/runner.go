@@ -73,9 +73,13 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 	defer fail(nil)
 	r := &runner{
 		o: o, driver: d, fail: fail, epoch: time.Now(),
-		bodies:   newBodyPool(o.Seed, o.Size, o.textBodies),
 		verifier: newVerifier(o),
 		credit:   make([]*semaphore.Weighted, o.Destinations),
+	}
+	if o.JSON {
+		r.bodies = newJSONPool(o.Seed, o.Size)
+	} else {
+		r.bodies = newBodyPool(o.Seed, o.Size, o.textBodies)
 	}
 	if o.Ahead > 0 && o.Consumers > 0 && !o.Backlog {
 		for i := range r.credit {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/json"
 	"math"
 	"testing"
 	"testing/synctest"
@@ -131,17 +132,35 @@ func TestFixedRateAvoidsCoordinatedOmission(t *testing.T) {
 }
 
 func TestEveryBodyByteIsVerified(t *testing.T) {
-	pool, want := newBodyPool(1, 200, true), stamp{producer: 65535, seq: 1 << 40, due: time.Hour}
-	body := pool.append(nil, want)
-	if got, ok := pool.parse(body); !ok || got != want {
-		t.Fatalf("parse = %v, %t, want %v", got, ok, want)
-	}
-	for i := range body {
-		body[i] ^= 1
-		if _, ok := pool.parse(body); ok {
-			t.Errorf("a change in byte %d was not detected", i)
+	want := stamp{producer: 65535, seq: 1 << 40, due: time.Hour}
+	for _, pool := range []*bodyPool{newBodyPool(1, 200, true), newJSONPool(1, 200)} {
+		body := pool.append(nil, want)
+		if got, ok := pool.parse(body); !ok || got != want {
+			t.Fatalf("parse = %v, %t, want %v", got, ok, want)
 		}
-		body[i] ^= 1
+		for i := range body {
+			body[i] ^= 1
+			if _, ok := pool.parse(body); ok {
+				t.Errorf("a change in byte %d of %q was not detected", i, body)
+			}
+			body[i] ^= 1
+		}
+	}
+}
+
+func TestJSONBodiesAreValid(t *testing.T) {
+	for _, size := range []int{minJSONBytes, 200, 65536} {
+		if body := newJSONPool(1, size).append(nil, stamp{seq: 7}); len(body) != size || !json.Valid(body) {
+			t.Errorf("want %d bytes of JSON, got %d: %.300s", size, len(body), body)
+		}
+	}
+}
+
+func TestMessageThatDoesNotMatchTheSelectorIsMisrouted(t *testing.T) {
+	v := newVerifier(&options{Producers: 1, Consumers: 3, Destinations: 1, Selectors: true})
+	v.recordSend(0, 5)
+	if v.recordDelivery(0, stamp{seq: 4}) || !v.recordDelivery(1, stamp{seq: 4}) {
+		t.Errorf("want only the second consumer to get the fifth message: %v", v.check())
 	}
 }
 

@@ -108,8 +108,8 @@ func startBroker(ctx context.Context, o *options, args []string, portsFile strin
 // spawnCluster starts two brokers and a witness. The result has the primary's addresses and the process IDs of all nodes.
 func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.Server, error) {
 	var nodes []struct {
-		Role, SQS, STOMP, MQTT, OpenWire string
-		PID                              int
+		Role, SQS, STOMP, MQTT, OpenWire, AMQP string
+		PID                                    int
 	}
 	args := []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}
 	s, err := startBroker(ctx, o, args, portsFile, &nodes)
@@ -120,7 +120,9 @@ func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.S
 	for _, n := range nodes {
 		s.PIDs = append(s.PIDs, n.PID)
 		if n.Role == "primary" {
-			s.Addresses = map[string]string{"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT, "openwire": n.OpenWire}
+			s.Addresses = map[string]string{
+				"sqs": n.SQS, "stomp": n.STOMP, "mqtt": n.MQTT, "openwire": n.OpenWire, "amqp": n.AMQP,
+			}
 		}
 	}
 	return s, nil

@@ -18,6 +18,7 @@ type workload struct {
 	args        string
 	metrics     []metric // The first metric is the main one, which the README and the chart show.
 	before      string   // A command line that runs on the same server before each run.
+	beside      string   // A command line that runs on the same server during each run.
 	stretch     float64  // Multiplies --duration. Zero means 1.
 	slow        bool     // The workload runs only once, unless --runs is given.
 	transient   bool     // No broker stores the messages.
@@ -60,6 +61,17 @@ func onSlowDisk(contenders ...*contender) (copies []*contender) {
 	return copies
 }
 
+// addBaseline adds a contender to each workload: a copy of the first one that runs another LeaseMQ binary.
+func addBaseline(list []workload, binary string) {
+	for i := range list {
+		w := &list[i]
+		baseline := *w.contenders[0]
+		baseline.name = "baseline"
+		baseline.binary = binary
+		w.contenders = append(slices.Clone(w.contenders), &baseline)
+	}
+}
+
 // Command lines that several workloads share.
 const (
 	largeSTOMP       = "stomp --size 65536 --window 10"
@@ -67,7 +79,38 @@ const (
 	synchronousSTOMP = "stomp --producers 32 --window 1"
 	singleSQS        = "sqs --senders 1 --receivers 1 --queues 1"
 	cleanMQTT        = "mqtt --persistent=false --window 1"
+	singleMQTT       = "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1"
+	// The flags for JMS messages that are sent one at a time: each after the previous one has arrived.
+	nonPersistentJMS = " --producers 1 --consumers 1 --queues 1 --persistent=false --ahead 1 --window 1000"
 )
+
+// besideSuffix ends the name of a workload that runs beside a durable producer.
+const besideSuffix = "-beside"
+
+// durableProducer returns the command line of one producer that waits for each of its messages to be stored.
+func durableProducer(protocol string) string {
+	switch protocol {
+	case "mqtt":
+		return singleMQTT // Without a subscriber, nothing is stored.
+	case "sqs":
+		return singleSQS
+	}
+	// ActiveMQ skips the write if a consumer is faster.
+	return protocol + " --producers 1 --consumers 0 --queues 1 --window 1"
+}
+
+// These workloads show whether traffic that needs no disk waits for one.
+const (
+	mqttBesideWorkloads = "mqtt-qos0-single mqtt-qos0-single-beside mqtt-clean-single mqtt-clean-single-beside " +
+		"mqtt-connect mqtt-connect-beside mqtt-mixed mqtt-mixed-beside"
+	jmsBesideWorkloads     = "openwire-topic openwire-topic-beside"
+	nonPersistentWorkloads = "openwire-nonpersistent openwire-reply amqp-nonpersistent amqp-reply"
+)
+
+// prefixed adds a prefix to each name in a list.
+func prefixed(prefix, names string) string {
+	return prefix + strings.Join(strings.Fields(names), " "+prefix)
+}
 
 // cleanSessionWorkloads measure the path of a message that is not stored, with one message in flight per publisher.
 const cleanSessionWorkloads = "mqtt-clean-single mqtt-clean-200 mqtt-clean-2000 mqtt-clean-fanout"
@@ -79,7 +122,8 @@ const headlineWorkloads = "sqs stomp openwire " + // the basic workload of each 
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters. The prefix "slow-" before it does the same for
-// contenders on a slow disk, and "postgres-" for contenders on that database.
+// contenders on a slow disk, and "postgres-" for contenders on that database. Adding besideSuffix runs the workload
+// beside a durable producer.
 func workloads(names, section string, contenders ...*contender) (list []workload) {
 	rate := []metric{metricRate, metricCPU, metricSendP50}
 	all := map[string]workload{
@@ -88,6 +132,8 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"sqs-64k":    {title: "SQS, 64 KiB", args: "sqs --size 65536 --ahead 20"},
 		"sqs-single": {title: "SQS, one sender", args: singleSQS},
 		"sqs-deep":   {title: "SQS, 64 senders, batches of 10", args: "sqs --batch 10 --senders 64 --receivers 64"},
+		"sqs-fifo":   {title: "SQS FIFO, 16 senders", args: "sqs --fifo"},
+		"sqs-json":   {title: "SQS, 64 KiB of JSON", args: "sqs --json --size 65536 --ahead 20"},
 
 		"stomp":     {title: "STOMP, 4 producers", args: "stomp"},
 		"stomp-64k": {title: "STOMP, 64 KiB", args: largeSTOMP},
@@ -106,6 +152,27 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		},
 
 		"openwire": {title: "OpenWire, 16 synchronous producers", args: "openwire --producers 16 --window 1"},
+		"openwire-transactions": {
+			title: "OpenWire, transactions of 10", args: "openwire --transaction 10 --window 1",
+		},
+		"openwire-selectors": {
+			title: "OpenWire, non-persistent topic with 50 selectors",
+			args:  "openwire --topics --selectors --producers 1 --consumers 50 --queues 1 --persistent=false",
+		},
+		"openwire-topic": {
+			title: "OpenWire, non-persistent topic, one at a time", args: "openwire --topics" + nonPersistentJMS,
+		},
+		"openwire-nonpersistent": {
+			title: "OpenWire, non-persistent queue, one at a time", args: "openwire" + nonPersistentJMS,
+		},
+		"openwire-reply": {
+			title: "OpenWire, non-persistent request and reply", args: "openwire --reply" + nonPersistentJMS,
+		},
+
+		"amqp":               {title: "AMQP, 16 synchronous producers", args: "amqp --producers 16 --window 1"},
+		"amqp-pipelined":     {title: "AMQP, 4 producers with 100 in flight", args: "amqp"},
+		"amqp-nonpersistent": {title: "AMQP, non-persistent queue, one at a time", args: "amqp" + nonPersistentJMS},
+		"amqp-reply":         {title: "AMQP, non-persistent request and reply", args: "amqp --reply" + nonPersistentJMS},
 
 		"mqtt-qos0": {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false", transient: true},
 		"mqtt-qos1": {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
@@ -120,7 +187,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		},
 		"mqtt-single": {
 			title: "MQTT QoS 1, one send at a time",
-			args:  "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1",
+			args:  singleMQTT,
 		},
 		"mqtt-deep": {title: "MQTT QoS 1, 4,000 in flight", args: "mqtt --window 1000"},
 		"mqtt-fanin": {
@@ -162,6 +229,39 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			args:      cleanMQTT + " --publishers 1 --subscribers 500 --topics 1",
 			transient: true,
 		},
+		"mqtt-qos0-single": {
+			title:     "MQTT QoS 0, one at a time",
+			args:      cleanMQTT + " --publishers 1 --subscribers 1 --topics 1 --qos 0 --ahead 1",
+			transient: true,
+		},
+		"mqtt-qos0-topics": {
+			title:     "MQTT QoS 0, 4 pairs with 1,000 topics each",
+			args:      "mqtt --qos 0 --persistent=false --subtopics 1000",
+			transient: true,
+		},
+		"mqtt-mixed": {
+			title: "MQTT QoS 1, a persistent and a clean subscriber",
+			args:  "mqtt --publishers 1 --subscribers 2 --clean-subscribers 1 --topics 1 --window 1",
+		},
+		"mqtt-connect": {
+			title:     "MQTT, connect and subscribe with a clean session",
+			args:      cleanMQTT + " --publishers 1 --topics 1 --filters 1",
+			transient: true,
+		},
+		"mqtt-storm": {
+			title:     "MQTT, 100 clients at a time connect and subscribe",
+			args:      cleanMQTT + " --publishers 100 --filters 1",
+			transient: true,
+		},
+		"mqtt-storm-persistent": {
+			title: "MQTT, 100 clients at a time start persistent sessions",
+			args:  "mqtt --publishers 100 --filters 1",
+		},
+		"mqtt-filters": {
+			title: "MQTT, filters of persistent sessions, 200 at a time",
+			// In a fixed time, a slow broker would complete too few sessions for a precise rate.
+			args: "mqtt --publishers 1 --topics 1 --filters 200 --count 2000",
+		},
 
 		"backlog": {
 			title: "3 GB backlog of 64 KiB bodies", args: backlogSTOMP + " --count 46000", slow: true,
@@ -182,10 +282,17 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		base, slow := strings.CutPrefix(name, "slow-")
 		base, cluster := strings.CutPrefix(base, "cluster-")
 		base, postgres := strings.CutPrefix(base, "postgres-")
+		base, beside := strings.CutSuffix(base, besideSuffix)
 		w := all[base]
 		w.name = name
 		w.section = section
 		w.contenders = contenders
+		if beside {
+			w.title += ", beside a durable producer"
+			// A slow disk allows no higher rate. The limit keeps a broker that does not sync from getting more load.
+			w.beside = durableProducer(strings.Fields(w.args)[0]) + " --rate 500"
+			w.metrics = []metric{metricRate, metricCPU, metricBesideRate}
+		}
 		if section == sectionBrokers {
 			w.headline = slices.Contains(strings.Fields(headlineWorkloads), name)
 			if slow {
@@ -215,6 +322,7 @@ func (c *comparison) brokersSuite() []workload {
 	}
 	// A fixed heap and the throughput collector.
 	javaFlags := []string{"-Xms2g", "-Xmx2g", "-XX:-UseG1GC", "-XX:+UseParallelGC"}
+	kahaDBFlags := append(slices.Clone(javaFlags), "-Dorg.apache.activemq.kahaDB.files.skipMetadataUpdate=true")
 	elastic := &contender{
 		name: "ElasticMQ", durability: "Default: in memory only", skipsFsync: true, reuse: true, jit: true,
 		start: func(ctx context.Context, _ *options) (*servers.Server, error) {
@@ -228,8 +336,14 @@ func (c *comparison) brokersSuite() []workload {
 		reuse: true,
 		jit:   true,
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.ActiveMQ(ctx, o.data,
-				append(javaFlags, "-Dorg.apache.activemq.kahaDB.files.skipMetadataUpdate=true")...)
+			return servers.ActiveMQ(ctx, o.data, kahaDBFlags...)
+		},
+	}
+	active6 := &contender{ // Debian's ActiveMQ has no AMQP.
+		name: "ActiveMQ 6", durability: active.durability, reuse: true, jit: true,
+		start: func(ctx context.Context, o *options) (*servers.Server, error) {
+			return servers.ActiveMQFromJARs(ctx, o.data, filepath.Join(c.installed, "jars/workers-activemq"),
+				kahaDBFlags...)
 		},
 	}
 	artemis := &contender{
@@ -298,11 +412,14 @@ func (c *comparison) brokersSuite() []workload {
 	// A server runs until its last workload has ended, so the order keeps few idle servers running. A JVM starts
 	// with a single sender, which leaves the most CPU time to its compiler.
 	return slices.Concat(
-		workloads("sqs-single sqs sqs-batch sqs-64k", sectionBrokers, lease, elastic),
+		workloads("sqs-single sqs sqs-batch sqs-64k sqs-json sqs-fifo", sectionBrokers, lease, elastic),
 		workloads("stomp-single stomp stomp-64k", sectionBrokers, lease, rabbit, active, artemis),
 		workloads("openwire", sectionBrokers, lease, active, artemis),
 		// Artemis's last workload, because the queues remain.
 		workloads("stomp-queues", sectionBrokers, lease, artemis),
+		workloads("amqp amqp-pipelined openwire-transactions openwire-selectors", sectionBrokers, lease, active6),
+		workloads(prefixed("slow-", nonPersistentWorkloads+" "+jmsBesideWorkloads), sectionBrokers,
+			onSlowDisk(lease, active6)...),
 		workloads("slow-stomp-sync slow-stomp slow-stomp-single", sectionBrokers,
 			onSlowDisk(lease, quorum, active, artemis)...),
 		workloads("slow-mqtt-qos1 slow-mqtt-single", sectionBrokers, onSlowDisk(lease, natsSync)...),
@@ -310,6 +427,9 @@ func (c *comparison) brokersSuite() []workload {
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin mqtt-idle", sectionBrokers, lease, mosquitto, nats),
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single", sectionBrokers, lease, mosquitto),
 		workloads(cleanSessionWorkloads+" mqtt-256k", sectionBrokers, lease, mosquitto),
+		workloads("mqtt-qos0-topics mqtt-storm mqtt-storm-persistent", sectionBrokers, lease, mosquitto),
+		workloads(prefixed("slow-", mqttBesideWorkloads+" mqtt-filters"), sectionBrokers,
+			onSlowDisk(lease, mosquitto)...),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
 		workloads("postgres-stomp-single postgres-stomp-sync postgres-stomp", sectionBrokers, leasePostgres, activePostgres),
 	)
@@ -337,14 +457,18 @@ func (c *comparison) baselineSuite() []workload {
 			{name: "baseline", binary: c.baseline, args: args, reuse: reuse},
 		}
 	}
-	const standalone = "sqs sqs-batch sqs-64k sqs-single stomp stomp-64k stomp-single stomp-queues openwire " +
-		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-256k mqtt-idle " +
-		cleanSessionWorkloads
+	const beside = mqttBesideWorkloads + " " + jmsBesideWorkloads
+	const standalone = "sqs sqs-batch sqs-64k sqs-json sqs-fifo sqs-single stomp stomp-64k stomp-single stomp-queues " +
+		"openwire openwire-transactions openwire-selectors amqp amqp-pipelined " + nonPersistentWorkloads + " " +
+		"mqtt-qos0 mqtt-qos0-topics mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout " +
+		"mqtt-256k mqtt-clean-200 mqtt-clean-2000 mqtt-clean-fanout mqtt-storm mqtt-storm-persistent mqtt-filters " +
+		beside
 	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 " +
 		"cluster-stomp-64k cluster-memory"
-	list := workloads(standalone, "", pair("", false)...)
+	list := workloads(standalone+" mqtt-idle", "", pair("", false)...)
+	list = append(list, workloads(prefixed("slow-", standalone), "", onSlowDisk(pair("", false)...)...)...)
 	list = append(list, workloads(cluster, "", pair("--cluster", true)...)...)
-	list = append(list, workloads("slow-cluster-sqs-single slow-cluster-stomp-sync slow-cluster-stomp-deep", "",
+	list = append(list, workloads(prefixed("slow-cluster-", "sqs-single stomp-sync stomp-deep "+beside), "",
 		onSlowDisk(pair("--cluster", true)...)...)...)
 	return append(list, workloads("backlog", "", pair("", false)...)...)
 }

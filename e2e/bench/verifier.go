@@ -50,6 +50,10 @@ func (v *verifier) recordDelivery(consumer int, s stamp) bool {
 		v.corrupt.Add(1)
 		return false
 	}
+	if o.Selectors && int(s.seq%int64(o.consumersPerDestination())) != consumer/o.Destinations {
+		v.corrupt.Add(1)
+		return false
+	}
 	h := &v.histories[s.producer]
 	if o.Fanout {
 		h = &v.histories[consumer/o.Destinations*o.Producers+s.producer]

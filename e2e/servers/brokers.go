@@ -3,6 +3,7 @@ package servers
 import (
 	"bufio"
 	"context"
+	_ "embed"
 	"fmt"
 	"net"
 	"os"
@@ -63,6 +64,36 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 		return nil, err
 	}
 	s.Addresses["openwire"] = fmt.Sprint("127.0.0.1:", ports[1])
+	return s, nil
+}
+
+//go:embed KahaDBBroker.java
+var kahaDBBrokerSource []byte
+
+// ActiveMQFromJARs starts ActiveMQ from the JAR files in the directory jars, with its default KahaDB store in dir. It
+// serves "stomp", "openwire" and "amqp".
+func ActiveMQFromJARs(ctx context.Context, dir, jars string, javaFlags ...string) (*Server, error) {
+	ports, err := freePorts(3)
+	if err != nil {
+		return nil, err
+	}
+	source := filepath.Join(dir, "KahaDBBroker.java")
+	if err := os.WriteFile(source, kahaDBBrokerSource, 0o600); err != nil {
+		return nil, err
+	}
+	const noDelay = "?transport.tcpNoDelay=true"
+	openWire := fmt.Sprint("127.0.0.1:", ports[1])
+	amqp := fmt.Sprint("127.0.0.1:", ports[2])
+	cmd := exec.Command("java", javaFlags...)
+	// STOMP comes last, so that the other listeners are ready before it.
+	cmd.Args = append(cmd.Args, "-cp", filepath.Join(jars, "*"), source, dir,
+		"tcp://"+openWire+noDelay, "amqp://"+amqp+noDelay, fmt.Sprint("stomp://127.0.0.1:", ports[0], noDelay))
+	s, err := startSTOMP(ctx, cmd, ports[0])
+	if err != nil {
+		return nil, err
+	}
+	s.Addresses["openwire"] = openWire
+	s.Addresses["amqp"] = amqp
 	return s, nil
 }
 
