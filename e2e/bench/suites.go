@@ -260,7 +260,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"mqtt-filters": {
 			title: "MQTT, filters of persistent sessions, 200 at a time",
 			// In a fixed time, a slow broker would complete too few sessions for a precise rate.
-			args: "mqtt --publishers 1 --topics 1 --filters 200 --count 2000",
+			args: "mqtt --publishers 1 --topics 1 --filters 200 --count 1000",
 		},
 
 		"backlog": {
