@@ -251,7 +251,11 @@ func appendIncompleteRecord(t *testing.T, dir string) {
 	last := segments[len(segments)-1]
 	b, err := os.ReadFile(last)
 	noError(t, err)
-	b = append(b, 1, 2, 3, 4, 64, 0, 0, 0, 3) // a checksum, the length and the kind
+	end := 0
+	for end+9 <= len(b) && b[end+8] != 0 { // zeros may follow the last frame
+		end += 9 + int(binary.LittleEndian.Uint32(b[end+4:]))
+	}
+	b = append(b[:end], 1, 2, 3, 4, 64, 0, 0, 0, 3) // a checksum, the length and the kind
 	noError(t, os.WriteFile(last, append(b, make([]byte, 32)...), 0o600))
 }
 

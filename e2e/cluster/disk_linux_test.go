@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
 	"io/fs"
 	"math/rand/v2"
@@ -216,7 +217,8 @@ func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 		if err != nil || len(b) == 0 {
 			return err
 		}
-		b[r.IntN(len(b))] ^= byte(1 + r.IntN(255))
+		used := len(bytes.TrimRight(b, "\x00")) // zeros may follow the last frame
+		b[r.IntN(used)] ^= byte(1 + r.IntN(255))
 		flipped = append(flipped, strings.TrimPrefix(path, dir))
 		return os.WriteFile(path, b, 0o600)
 	})

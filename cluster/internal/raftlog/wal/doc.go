@@ -4,8 +4,11 @@
 //
 // A segment, such as 0000000007.seg, is a sequence of frames with checksums. The first frame is a header, which names
 // the entry after which the segment continues the log. The others hold consecutive entries, or a new term and vote.
-// Segments are never rewritten. To replace conflicting entries, to install a snapshot, and after a restart or a failed
+// Frames are never rewritten. To replace conflicting entries, to install a snapshot, and after a restart or a failed
 // write, the log begins a new segment.
+//
+// Zeros may follow the last frame, to make small writes faster. They are no valid frame, so neither they nor the size of
+// the file say where the log should end. Only the next header and the file "synced" do.
 //
 // The checksums after the header start from a random salt, so that no message body can pass for a frame when
 // [StoredRecords] searches a damaged segment. A log has one salt. Every header and the file "synced" hold it, so it survives

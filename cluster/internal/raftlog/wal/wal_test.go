@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -139,13 +140,17 @@ func TestEveryFlippedOrMissingByteOfASegmentIsDamage(t *testing.T) {
 				t.Fatalf("%s %s at byte %d: Open = %v, %v, want ErrDamaged", what, filepath.Base(path), at, l, err)
 			}
 		}
-		for i := range intact {
+		for i := range bytes.TrimRight(intact, "\x00") { // no record ends in a zero
 			flipped := slices.Clone(intact)
 			flipped[i] ^= 1 << (i % 8)
 			must(t, os.WriteFile(path, flipped, 0o600))
 			expectDamage("flipped", i)
 			must(t, os.WriteFile(path, intact[:i], 0o600))
 			expectDamage("truncated", i)
+			zeroed := slices.Clone(intact)
+			clear(zeroed[i:])
+			must(t, os.WriteFile(path, zeroed, 0o600))
+			expectDamage("zeroed", i)
 		}
 		must(t, os.Remove(path))
 		expectDamage("removed", 0)
@@ -165,6 +170,7 @@ func TestOnlyALogThatMayHaveForgottenIsFenced(t *testing.T) {
 			last := segments[len(segments)-1]
 			b, err := os.ReadFile(last)
 			must(t, err)
+			b = bytes.TrimRight(b, "\x00")
 			must(t, os.WriteFile(last, append(b, appendEntryFrame(nil, noSeed, 22, 2, make([]byte, 40))[:30]...), 0o600))
 		}, 0},
 		"torn new segment": {func(t *testing.T, o *Options, segments []string) {
