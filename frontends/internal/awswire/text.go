@@ -3,6 +3,7 @@ package awswire
 import (
 	"bytes"
 	"encoding/binary"
+	"math/bits"
 	"slices"
 	"strconv"
 	"unicode/utf8"
@@ -22,11 +23,16 @@ func zeroByte(w uint64) uint64 { return (w - ones) &^ w & highs }
 // control character.
 //
 // Flipping bit 1 turns a quote into 0x20 and keeps control characters below 0x20, so subtracting 0x21 makes exactly
-// those bytes wrap around. A byte that wraps borrows from the next one. That is harmless, because the caller only asks
-// whether any byte is special.
+// those bytes wrap around. A byte that wraps borrows from the next one. That is harmless, because no caller looks
+// beyond the first special byte.
 func specialJSON(w uint64) uint64 {
 	return (((w ^ 0x02*ones) - 0x21*ones) | ((w ^ '\\'*ones) - ones)) &^ w
 }
+
+// PlainJSONBytes returns how many of the eight bytes in the little-endian word w precede its first quote, backslash or
+// control character. Unlike [PlainJSON], it is inlined, which matters for a body that is itself JSON and so has a quote
+// every few bytes.
+func PlainJSONBytes(w uint64) int { return bits.TrailingZeros64(specialJSON(w)&highs) / 8 }
 
 // words returns the first 32 bytes of b.
 func words(b []byte) (w0, w1, w2, w3 uint64) {
