@@ -20,7 +20,14 @@ import (
 func (c *Client) Declare(
 	ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding,
 ) (Queue, bool, error) {
-	queue, created, err := c.declare(ctx, name, cfg, bindings)
+	return c.declareAndSpread(ctx, nil, name, cfg, bindings)
+}
+
+// declareAndSpread implements Declare. The group may be nil.
+func (c *Client) declareAndSpread(
+	ctx context.Context, group *CommitGroup, name string, cfg settings.QueueConfig, bindings []Binding,
+) (Queue, bool, error) {
+	queue, created, err := c.declare(ctx, group, name, cfg, bindings)
 	if created && err == nil {
 		c.spread(ctx, name)
 	}
@@ -28,7 +35,7 @@ func (c *Client) Declare(
 }
 
 func (c *Client) declare(
-	ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding,
+	ctx context.Context, group *CommitGroup, name string, cfg settings.QueueConfig, bindings []Binding,
 ) (Queue, bool, error) {
 	cfg.FillDefaults()
 	if r := c.router(); r != nil && c.engine.shard == HomeShard {
@@ -54,7 +61,7 @@ func (c *Client) declare(
 	if err := c.engine.sizes.checkSizeSetting(&cfg); err != nil {
 		return Queue{}, false, err
 	}
-	return c.engine.declare(ctx, c, name, cfg, all)
+	return c.engine.declare(ctx, c, group, name, cfg, all)
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It

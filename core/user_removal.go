@@ -133,7 +133,7 @@ func (e *Engine) replaceBindingUsers(
 			users = append(users, replace(u))
 		}
 		b := &binding{Binding: old.Binding, sel: old.sel, operator: old.operator}
-		return q.bindLocked(b.setUsers(users))
+		return q.bindLocked(nil, b.setUsers(users))
 	})
 }
 

@@ -252,7 +252,7 @@ func (c *conn) resumeSubscriptions() error {
 	var unfinished []state.Replay
 	if hasQueue {
 		unfinished, err = c.replayer.loadUnfinished(ctx)
-		bindErr := c.preferReliable(state.Queue(c.session.key))
+		bindErr := c.preferStoredQueue()
 		err = cmp.Or(err, bindErr)
 	}
 	if len(unfinished) > 0 {
@@ -265,10 +265,10 @@ func (c *conn) resumeSubscriptions() error {
 		if _, shared := parseShared(sub.Filter); authorizeFilter(c.Client, sub.Filter) != nil {
 			err = c.session.revoke(ctx, sub.Filter)
 		} else if shared {
-			err = c.joinShared(sub)
+			err = c.joinShared(c.Client, sub)
 			if err == nil && sub.QoS == 2 && !hasQueue {
 				hasQueue = true
-				err = c.preferReliable(state.Queue(c.session.key))
+				err = c.preferStoredQueue()
 			}
 			// A stored subscription may no longer be usable: its queue was deleted or has a reserved name, or
 			// mqtt.deny_subscribe now forbids its filter. Skip that subscription and resume the others.
@@ -284,6 +284,11 @@ func (c *conn) resumeSubscriptions() error {
 	}
 	if err != nil || !hasQueue {
 		return err
+	}
+	if c.session.noteQueue() { // a crash can come between the commits of the queue and the record
+		if err := c.session.save(); err != nil {
+			return err
+		}
 	}
 	if err := c.Client.ResumeBindings(ctx, state.Queue(c.session.key)); err != nil {
 		return err

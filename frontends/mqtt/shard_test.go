@@ -138,3 +138,26 @@ func TestBatchOfAcknowledgementsCoversSeveralShards(t *testing.T) {
 		}
 	}
 }
+
+func TestPipelinedSubscribesOnEachShard(t *testing.T) {
+	t.Parallel()
+	const n = 50
+	for shard := range 2 {
+		plugin := New()
+		plugintest.Init(t, plugin)
+		shards := routertest.New(t, 2, frontendtest.WithPlugins(plugin))
+		addresses, _ := frontendtest.Serve(t, plugin, shards.Shard(shard).Engine)
+		p := dialPeer(t, addresses[plugin.Listeners()[0].Name])
+		must(t, p.connect("v=5 id=device expiry=60"))
+		must(t, p.write(numbered(n, "SUBSCRIBE %[1]d t/%[1]d:qos=1;")+"PINGREQ"))
+		for id := range uint16(n) {
+			ack, err := p.await(packets.Suback, testTimeout)
+			must(t, err)
+			equal(t, "packet ID", ack.PacketID, id+1)
+			equal(t, "reason codes", ack.ReasonCodes, []byte{1})
+		}
+		bindings, err := shards.Client(0).Bindings(t.Context(), "", "", 2*n)
+		must(t, err)
+		equal(t, "stored bindings", len(bindings), n)
+	}
+}

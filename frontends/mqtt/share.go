@@ -110,13 +110,8 @@ func newGroups(client *core.Client, now func() int64, t *timers) *groups {
 	}
 }
 
-// join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no
-// group, so in that case join only checks that the queue exists.
-func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key string, maxPacket uint32) error {
-	if !q.isGroup() {
-		_, err := user.Touch(ctx, q.name)
-		return err
-	}
+// join adds a session to a $share group, creating the group's queue if needed.
+func (g *groups) join(ctx context.Context, user declarer, q sharedQueue, key string, maxPacket uint32) error {
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
 	if _, _, err := user.Declare(ctx, q.name, groupQueueConfig()); err != nil {

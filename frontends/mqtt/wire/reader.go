@@ -29,6 +29,7 @@ type Reader struct {
 	// accepts only CONNECT packets.
 	version Version
 	resize  func(size int) error
+	burst   bool // BeginBurst has enlarged the buffer
 }
 
 // NewReader returns a Reader for a new connection. At first it accepts only CONNECT packets, up to the given size. Call
@@ -47,6 +48,10 @@ func (r *Reader) grow() error {
 	if len(r.buf) >= bufpool.HugeBytes {
 		size = max(r.awaited, len(r.buf)+1)
 	}
+	return r.growTo(size)
+}
+
+func (r *Reader) growTo(size int) error {
 	if size > maxUnreportedBytes {
 		if err := r.resize(size); err != nil {
 			return err
@@ -58,8 +63,25 @@ func (r *Reader) grow() error {
 	return nil
 }
 
+// BeginBurst lets the next Fill read as far ahead as it ever does, if part of a packet shows that more data is coming.
+func (r *Reader) BeginBurst() {
+	if r.r < r.w && len(r.buf) < maxReadAheadBytes {
+		r.burst = r.growTo(maxReadAheadBytes) == nil // the smaller buffer works too
+	}
+}
+
+// EndBurst frees the buffer of BeginBurst if it is empty, so that an idle connection does not keep it.
+func (r *Reader) EndBurst() {
+	if r.burst && r.r == r.w {
+		r.burst = false
+		r.free()
+	}
+}
+
 // Close frees the buffer. The Reader must not be used afterward.
-func (r *Reader) Close() {
+func (r *Reader) Close() { r.free() }
+
+func (r *Reader) free() {
 	_ = r.resize(0) // shrinking cannot fail
 	r.buf = nil
 	r.r = 0
