@@ -347,6 +347,13 @@ func (d *DB) Records(prefix, after string, visit func(name string, value []byte)
 	})
 }
 
+const (
+	// stepsPerSeek is about how many steps of an iterator take as long as one seek; see BenchmarkRetainedSearch in core.
+	stepsPerSeek = 10
+	// A step counts once more for each bytesPerStep of the value, because it may load a block that a seek would skip.
+	bytesPerStep = 512
+)
+
 // SeekRecords implements change.Index.
 func (d *DB) SeekRecords(prefix, from string, visit func(name string, value []byte) (next string, more bool)) error {
 	s := d.scan()
@@ -355,6 +362,7 @@ func (d *DB) SeekRecords(prefix, from string, visit func(name string, value []by
 	s.lower = append(s.lower[:1], max(prefix, from)...)
 	return s.iterate("records", func(it *pebble.Iterator) error {
 		key := []byte{spaceRecord}
+		steps := stepsPerSeek
 		for ok := it.First(); ok; {
 			v, err := it.ValueAndErr()
 			if err != nil {
@@ -363,7 +371,15 @@ func (d *DB) SeekRecords(prefix, from string, visit func(name string, value []by
 			next, more := visit(string(it.Key()[1:]), v)
 			// A step is much cheaper than a seek, and often goes far enough.
 			ok = more && it.Next()
+			for left := steps; left > 0 && ok && string(it.Key()[1:]) < next; {
+				skipped := it.LazyValue()
+				left -= 1 + skipped.Len()/bytesPerStep
+				if left >= 0 {
+					ok = it.Next()
+				}
+			}
 			if ok && string(it.Key()[1:]) < next {
+				steps = 0 // the other gaps are probably as wide
 				key = append(key[:1], next...)
 				ok = it.SeekGE(key)
 			}
