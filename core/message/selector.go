@@ -36,12 +36,25 @@ type SelectorEnv struct {
 	id       []byte
 	uris     [2][]byte // buffers for JMSDestination and JMSReplyTo, which one condition can compare
 	get      func(name string) (selector.Value, bool)
+
+	// lookups holds the first results for the current message, because a topic's selectors mostly test the same few names.
+	lookups     [4]lookup
+	lookupCount int
+	fromRecord  bool // the latest value is an attribute's, so it does not point into one of the buffers
+}
+
+// lookup is a result of SelectorEnv.Value.
+type lookup struct {
+	name  string
+	value selector.Value
+	found bool
+	steps int
 }
 
 // NewSelectorEnv returns an environment with no message loaded.
 func NewSelectorEnv() *SelectorEnv {
 	x := &SelectorEnv{id: make([]byte, 0, 36)}
-	x.get = x.Value
+	x.get = x.cachedValue
 	return x
 }
 
@@ -61,14 +74,44 @@ func (x *SelectorEnv) ExtraSteps() int { return ExtraSteps(len(x.s.attributes) +
 func ExtraSteps(bytes int) int { return 100_000 + 2*bytes }
 
 // Load makes rec the current message and retains it until Reset.
-func (x *SelectorEnv) Load(rec []byte) error { return Decode(rec, &x.s) }
+func (x *SelectorEnv) Load(rec []byte) error {
+	x.forgetLookups()
+	return Decode(rec, &x.s)
+}
 
 // Reset drops the reference to the loaded record.
-func (x *SelectorEnv) Reset() { x.s = Stored{} }
+func (x *SelectorEnv) Reset() {
+	x.forgetLookups()
+	x.s = Stored{}
+}
+
+func (x *SelectorEnv) forgetLookups() {
+	clear(x.lookups[:x.lookupCount])
+	x.lookupCount = 0
+}
 
 // Match reports whether sel matches the current message, and subtracts the work from x.Steps. If x.Steps becomes
 // negative, Match returns false without knowing the result.
 func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get, &x.Steps) }
+
+// cachedValue is like Value, but does not search the attributes again for a name. It charges the same steps each time, so
+// that whether a selector finishes does not depend on the selectors before it.
+func (x *SelectorEnv) cachedValue(name string) (selector.Value, bool) {
+	for i := range x.lookupCount {
+		if l := &x.lookups[i]; l.name == name {
+			x.Steps -= l.steps
+			return l.value, l.found
+		}
+	}
+	before := x.Steps
+	x.fromRecord = false
+	value, found := x.Value(name)
+	if x.fromRecord && x.lookupCount < len(x.lookups) {
+		x.lookups[x.lookupCount] = lookup{name, value, found, before - x.Steps}
+		x.lookupCount++
+	}
+	return value, found
+}
 
 // Value looks up a name used in a selector, such as JMSPriority, in the current message. It returns false if the
 // message has no value for that name.
@@ -144,6 +187,7 @@ func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 
 // find returns the value and type of the first non-system attribute with the given name that is not withheld.
 func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
+	x.fromRecord = true
 	r := change.Reader{Rest: x.s.attributes}
 	for range x.s.attributeCount {
 		kind := AttributeKind(r.Byte())
@@ -195,6 +239,7 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 	if v, ok := x.extension(name); ok {
 		return v, v != selector.Value{}
 	}
+	x.fromRecord = true
 	for a := range x.s.AttributeViews {
 		if role == JMSProperty && a.Name != name {
 			continue
