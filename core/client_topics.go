@@ -121,11 +121,10 @@ func (c *Client) PublishTopicEach(p TopicPublish, refused func(error) error) err
 
 // topicBatchSize returns how many of p.Messages can be published at a time without affecting each other.
 //
-// That is 1 if anything acts on each call: a retained message, an interceptor, a trace, a router or a rate limit.
+// That is 1 for a retained message, and if the client's publishes cannot be merged.
 func (c *Client) topicBatchSize(p *TopicPublish) int {
 	e := c.engine
-	if len(p.Messages) == 1 || p.Retain || len(e.hooks.interceptors) > 0 || c.traced() || c.homeRouter() != nil ||
-		e.quotas.Policy().Limit(c.principal.Name, quota.PublishRate) != 0 || e.bindings.awaitLoaded() != nil {
+	if len(p.Messages) == 1 || p.Retain || !c.mayMergePublishes() || e.bindings.awaitLoaded() != nil {
 		return 1
 	}
 	// Stay below the amount of work at which subscribers are skipped or the publisher has to wait for its turn.
@@ -135,6 +134,13 @@ func (c *Client) topicBatchSize(p *TopicPublish) int {
 		weight += b.weight()
 	}
 	return int(max(maxWorkWithoutTurn/weight, 1))
+}
+
+// mayMergePublishes reports whether nothing acts on each publish: no interceptor, trace, router or rate limit.
+func (c *Client) mayMergePublishes() bool {
+	e := c.engine
+	return len(e.hooks.interceptors) == 0 && !c.traced() && c.homeRouter() == nil &&
+		e.quotas.Policy().Limit(c.principal.Name, quota.PublishRate) == 0
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues

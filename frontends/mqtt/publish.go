@@ -140,44 +140,67 @@ func (c *conn) dropQoS0(topic string, reason error) {
 	c.Client.Discards().Add(discard.Refused, topic, 1)
 }
 
-// batchable reports whether p is a QoS 0 message that differs from others of its topic only in its payload.
+// batchable reports whether p is a QoS 0 message that differs from others only in its topic and payload.
 func batchable(topic string, p *wire.Publish) bool {
 	hasProperties := p.Format || p.HasExpiry || p.Zeros != 0 || p.Users != 0 || p.Correlation != nil ||
 		len(p.ResponseTopic)+len(p.ContentType) > 0
 	return p.QoS == 0 && !p.Retain && !hasProperties && !strings.HasPrefix(topic, "$")
 }
 
-// batchQoS0 collects consecutive batchable messages of one topic, which flushQoS0 publishes in one pass.
+// qos0Batch holds consecutive batchable messages.
+type qos0Batch struct {
+	messages  []core.Message      // has the capacity maxQoS0Batch, and so never moves
+	publishes []core.TopicPublish // divides messages into runs with the same topic
+}
+
+// batchQoS0 collects consecutive batchable messages, which flushQoS0 publishes in one pass.
 func (c *conn) batchQoS0(topic string, p *wire.Publish) error {
-	if b := c.qos0; b != nil && b.Topic == topic && len(b.Messages) < cap(b.Messages) {
-		b.Messages = append(b.Messages, b.Messages[0])
-		b.Messages[len(b.Messages)-1].Body = p.Payload
+	if c.qos0 != nil && len(c.qos0.messages) == maxQoS0Batch {
+		if err := c.flushQoS0(); err != nil {
+			return err
+		}
+	}
+	b := c.qos0
+	if b == nil {
+		b, _ = c.server.qos0Batches.Get().(*qos0Batch)
+		if b == nil {
+			b = &qos0Batch{messages: make([]core.Message, 0, maxQoS0Batch)}
+		}
+		first := c.decoder.message(topic, p)
+		b.messages = append(b.messages, first.Messages[0])
+		first.Messages = b.messages
+		b.publishes = append(b.publishes, first)
+		c.qos0 = b
 		return nil
 	}
-	if err := c.flushQoS0(); err != nil {
-		return err
+	run := &b.publishes[len(b.publishes)-1]
+	if run.Topic != topic {
+		b.publishes = append(b.publishes, *run)
+		run = &b.publishes[len(b.publishes)-1]
+		run.Topic = topic
+		run.Messages = nil
 	}
-	b, _ := c.server.qos0Batches.Get().(*core.TopicPublish)
-	if b == nil {
-		b = &core.TopicPublish{Messages: make([]core.Message, 0, maxQoS0Batch)}
-	}
-	first := c.decoder.message(topic, p)
-	first.Messages = append(b.Messages, first.Messages[0])
-	*b = first
-	c.qos0 = b
+	m := b.messages[0]
+	m.Body = p.Payload
+	b.messages = append(b.messages, m)
+	run.Messages = b.messages[len(b.messages)-len(run.Messages)-1:]
 	return nil
 }
 
 // flushQoS0 publishes the messages that batchQoS0 has collected. Call it before handling any other packet, and before
 // the read buffer is reused.
-func (c *conn) flushQoS0() error {
+func (c *conn) flushQoS0() (err error) {
 	b := c.qos0
 	if b == nil {
 		return nil
 	}
-	err := c.publishQoS0("", b)
-	clear(b.Messages)
-	b.Messages = b.Messages[:0]
+	for i := c.Client.TryPublishTopics(b.publishes); i < len(b.publishes) && err == nil; i++ {
+		err = c.publishQoS0("", &b.publishes[i])
+	}
+	clear(b.messages)
+	clear(b.publishes)
+	b.messages = b.messages[:0]
+	b.publishes = b.publishes[:0]
 	c.qos0 = nil
 	c.server.qos0Batches.Put(b)
 	return err

@@ -36,7 +36,7 @@ type server struct {
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
-	qos0Batches  sync.Pool     // holds *core.TopicPublish; see conn.batchQoS0
+	qos0Batches  sync.Pool     // holds *qos0Batch; see conn.batchQoS0
 
 	// Statistics; see systemValues.
 	traffic                                 *traffic.Counters
