@@ -19,6 +19,9 @@ func (c *Client) TryPublishTopics(publishes []TopicPublish) (n int) {
 	if len(publishes) < 2 || !c.mayMergePublishes() {
 		return 0
 	}
+	if c.engine.events.unconsumed {
+		return 0 // an abandoned merge would already have emitted event.NoConsumer, and the caller would repeat it
+	}
 	allowed := 0
 	for allowed < len(publishes) && c.mayMerge(&publishes[allowed]) {
 		allowed++

@@ -3,12 +3,14 @@ package core_test
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/usertest"
@@ -76,6 +78,29 @@ func TestMergedPublishesLeaveTheRestToTheCaller(t *testing.T) {
 			})
 		})
 	}
+}
+
+type noConsumerObserver struct{ observerFunc }
+
+func (noConsumerObserver) EventKinds() []string { return []string{event.NoConsumer} }
+
+func TestAbandonedMergeDoesNotRepeatNoConsumerEvents(t *testing.T) {
+	var reports atomic.Int64
+	observe := noConsumerObserver{func(e event.Event) {
+		if e.Topic == "nobody" {
+			reports.Add(1)
+		}
+	}}
+	withWaitingNode(t, func(o *core.Options) { o.Observers = []event.Observer{observe} }, func(n *waitingNode) {
+		publishes := unreliablePublishes("nobody", "disk")
+		for _, p := range publishes[n.client.TryPublishTopics(publishes):] {
+			n.check(n.client.PublishTopicAsync(p, nil))
+		}
+		n.wantReceived("disk", "1")
+		if got := reports.Load(); got != 1 {
+			t.Errorf("the message without a subscriber was reported %d times, want 1", got)
+		}
+	})
 }
 
 func TestMergedPublishesObeyTheACL(t *testing.T) {
