@@ -139,6 +139,10 @@ func TestUnreadQueuesYieldTheCache(t *testing.T) {
 					batch, err := n.receive("bob", "b-q", parse(t, "shop = 's1'"))
 					n.ok(err)
 					got += len(batch)
+					for _, d := range batch {
+						_, err := n.as("bob").Settle(t.Context(), "b-q", []core.Settlement{{Receipt: d.Receipt}}, nil)
+						n.ok(err)
+					}
 				}
 				if reads := store.takeReads(); round > 2 && reads > 0 {
 					t.Fatalf("round %d: a consumer that keeps up read %d messages from storage", round, reads)
