@@ -125,7 +125,7 @@ func (f *fixture) stats(queue string) core.QueueStats {
 func (f *fixture) drained(queue string) (dead []string) {
 	f.t.Helper()
 	await(f.t, "an empty queue", func() bool { return f.stats(queue).Messages == 0 })
-	_, err := f.client.Record(f.t.Context(), "none") // waits for the commit of the last dead letter
+	_, err := f.client.Queues(f.t.Context(), "", "", 1) // waits for the commit of the last dead letter
 	must(f.t, err)
 	for {
 		got, err := f.client.Receive(f.t.Context(), "dead-"+queue, core.ReceiveOptions{Max: 10}, nil)
