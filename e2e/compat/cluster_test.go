@@ -57,7 +57,7 @@ func TestReleasedMariaDBLogIsReadable(t *testing.T) {
 // from the stored log.
 func (b backend) verify(t *testing.T) {
 	t.Parallel()
-	eachVersion(t, b.name, func(t *testing.T, dir, _ string) {
+	eachVersion(t, allVersions, b.name, func(t *testing.T, dir, _ string) {
 		if hasJetStreamLog(dir) {
 			verifyRefusal(t, dir)
 			return

@@ -42,10 +42,15 @@ const currentEdition = 2
 // interimFolder holds the files of commits between releases. The basic tier skips them.
 const interimFolder = "interim"
 
-// eachVersion runs a parallel subtest for every version that has the named archive. It passes the unpacked files, and the
-// version's folder.
-func eachVersion(t *testing.T, archive string, test func(t *testing.T, dir, folder string)) {
-	patterns := tier.Size(t, []string{"*"}, []string{"*", filepath.Join(interimFolder, "*")})
+// Patterns of the folders in testdata.
+var (
+	releases    = []string{"*"}
+	allVersions = []string{"*", filepath.Join(interimFolder, "*")}
+)
+
+// eachVersion runs a parallel subtest for every matching version that has the named archive. It passes the unpacked files,
+// and the version's folder.
+func eachVersion(t *testing.T, patterns []string, archive string, test func(t *testing.T, dir, folder string)) {
 	for _, pattern := range patterns {
 		names, err := filepath.Glob(filepath.Join("testdata", pattern, archive+".zip"))
 		if len(names) == 0 {
@@ -70,8 +75,11 @@ func readFacts(t *testing.T, dir string) (f *facts) {
 
 func TestReleasedDataIsReadable(t *testing.T) {
 	t.Parallel()
-	eachVersion(t, "data", func(t *testing.T, dir, folder string) { verifyStandalone(t, dir, readFacts(t, folder)) })
-	eachVersion(t, "backup", func(t *testing.T, dir, folder string) {
+	versions := tier.Size(t, releases, allVersions)
+	eachVersion(t, versions, "data", func(t *testing.T, dir, folder string) {
+		verifyStandalone(t, dir, readFacts(t, folder))
+	})
+	eachVersion(t, versions, "backup", func(t *testing.T, dir, folder string) {
 		data, f := filepath.Join(t.TempDir(), "data"), readFacts(t, folder)
 		runOffline(t, "restore", filepath.Join(dir, "backup.tar"), "--data", data)
 		if f.DefinitionsKey != nil {

@@ -6,11 +6,12 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestReleasedSessionsAndGroupsHaveNoDefaultLimit(t *testing.T) {
 	t.Parallel()
-	eachVersion(t, "data", func(t *testing.T, dir, folder string) {
+	eachVersion(t, tier.Size(t, releases, allVersions), "data", func(t *testing.T, dir, folder string) {
 		n := start(t, dir)
 		queues := []string{"mqtt/device"}
 		if readFacts(t, folder).Edition >= 2 {

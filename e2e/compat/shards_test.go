@@ -72,7 +72,7 @@ func freezeShards(t *testing.T, folder string) {
 func TestReleasedShardsAreReadable(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
-	eachVersion(t, "shards", func(t *testing.T, dir, _ string) {
+	eachVersion(t, allVersions, "shards", func(t *testing.T, dir, _ string) {
 		if hasJetStreamLog(dir) {
 			verifyRefusal(t, dir)
 			verifyShardBackups(t, dir)

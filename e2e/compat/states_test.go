@@ -51,7 +51,7 @@ func onBroker(verify func(*testing.T, *harness.Node)) func(*testing.T, string) {
 func TestReleasedStatesResume(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
-	eachVersion(t, "states", func(t *testing.T, dir, _ string) {
+	eachVersion(t, allVersions, "states", func(t *testing.T, dir, _ string) {
 		entries, err := os.ReadDir(dir)
 		check(t, err)
 		for _, entry := range entries {
