@@ -61,8 +61,12 @@ func BenchmarkTopicSelectors(b *testing.B) {
 			}
 			m := core.Message{Body: make([]byte, 200), Origin: core.OriginOpenWire}
 			for _, a := range [][3]string{
-				{"customer", "String", "c17"}, {"channel", "String", "web"}, {"currency", "String", "EUR"},
-				{"amount", "Number", "25"}, {"region", "String", "r0"}, {"status", "String", "new"},
+				{"customer", "String", "c17"},
+				{"channel", "String", "web"},
+				{"currency", "String", "EUR"},
+				{"amount", "Number", "25"},
+				{"region", "String", "r0"},
+				{"status", "String", "new"},
 			} {
 				m.Attributes = append(m.Attributes, core.Attribute{Name: a[0], Type: a[1], Value: []byte(a[2])})
 			}

@@ -125,8 +125,10 @@ func (d *openWireDriver) connect(ctx context.Context, p *producer) (sender, erro
 	c.message.Persistent = d.Persistent
 	for i := 0; d.o.Selectors && i < d.o.consumersPerDestination(); i++ {
 		properties, err := wire.AppendMap(nil, wire.Map{
-			{Name: "type", Value: "order"}, {Name: "source", Value: "web"},
-			{Name: "amount", Value: int32(250)}, {Name: "region", Value: fmt.Sprint("r", i)},
+			{Name: "type", Value: "order"},
+			{Name: "source", Value: "web"},
+			{Name: "amount", Value: int32(250)},
+			{Name: "region", Value: fmt.Sprint("r", i)},
 		})
 		if err != nil {
 			return nil, err
