@@ -134,6 +134,7 @@ func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
 		expiry = q.lanes.Expiry()
 		q.explainRefusalLocked(&facts)
 		q.explainMemoryLocked(&facts)
+		facts.SkippedSettings = e.skippedSettings(q.rec)
 		return nil
 	})
 

@@ -18,7 +18,7 @@ type namespace struct {
 
 func newNamespace(o *Options) namespace {
 	n := namespace{
-		queuePrefixes: append([]string{settings.ScheduledPrefix}, o.ReservedQueuePrefixes...),
+		queuePrefixes: append([]string{settings.ScheduledPrefix, settings.HistoryPrefix}, o.ReservedQueuePrefixes...),
 		topicPrefixes: o.ReservedTopicPrefixes,
 		virtualTopics: o.VirtualTopics,
 		guardQueue:    o.GuardQueue,

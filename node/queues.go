@@ -104,7 +104,7 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 
 // checkReservedNames reports the reserved queue names and topics in c, which the core would refuse later.
 func checkReservedNames(c configs.Config, s *pluginhost.Set) (err error) {
-	queues := append([]string{settings.ScheduledPrefix}, s.ReservedQueuePrefixes()...)
+	queues := append([]string{settings.ScheduledPrefix, settings.HistoryPrefix}, s.ReservedQueuePrefixes()...)
 	var topics []string
 	for _, r := range pluginhost.Implementing[plugins.TopicReserver](s.Enabled()) {
 		topics = append(topics, r.ReservedTopicPrefixes()...)

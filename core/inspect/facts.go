@@ -81,6 +81,8 @@ type Facts struct {
 
 	Full    bool   // the queue has no room for a message of its average size
 	Refusal string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
+
+	SkippedSettings []string // a sentence for each setting of a policy that the queue cannot have
 }
 
 // Holder describes the messages in flight of one receiver.

@@ -18,6 +18,7 @@ const (
 	DiscardByMaxReceives = "dead_letter.max_receives"
 	DiscardByPersistence = "dead_letter.persistent_only"
 	DiscardByIdleExpiry  = "idle_expiry"
+	DiscardByHistory     = KeyHistory
 )
 
 // DiscardRules returns all rules. A new setting that can discard messages must be added here. The tests of package core
@@ -66,6 +67,12 @@ func DiscardRules() []DiscardRule {
 			Fields: []string{"IdleExpiry", "OrphanExpiry", "DiscardIdle", "ForDeadLetters", "PausedAt"},
 			// Even an unchanged period counts, because its effect also depends on the queue's placement and last use.
 			Tightened: func(_, next *QueueConfig) bool { return next.IdleExpiry > 0 || next.OrphanExpiry > 0 },
+		},
+		{
+			Key:    DiscardByHistory,
+			Fields: []string{"History"},
+			// Turning a history off discards nothing early, but it may still have entries when it is turned on again.
+			Tightened: func(old, next *QueueConfig) bool { return Lowered(old.History, next.History) },
 		},
 	}
 }

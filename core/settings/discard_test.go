@@ -13,7 +13,7 @@ func harmlessFields() []string {
 		"DeliveryRecords", "ContentDedup", "DedupScope", "Attributes", "Tags", "Provenance", "AutoCreated",
 		"Forwarding.CopyTo", "Forwarding.ForwardTo", "Forwarding.PublishTopic",
 		"Redelivery.InitialDelay", "Redelivery.Multiplier", "Redelivery.MaxDelay", "Redelivery.AfterTimeout",
-		"Redelivery.ClientTarget",
+		"Redelivery.ClientTarget", "DeliveryRate",
 	}
 }
 

@@ -20,6 +20,9 @@ const (
 // ScheduledPrefix is the queue name prefix that the core reserves for topic messages whose copies it makes later.
 const ScheduledPrefix = "$scheduled/"
 
+// HistoryPrefix, followed by the name of a queue, names the internal queue that holds its history.
+const HistoryPrefix = "$history/"
+
 // DefaultRetention is the retention period that DefaultQueueConfig sets.
 const DefaultRetention = 4 * 24 * time.Hour
 

@@ -143,7 +143,17 @@ type QueueConfig struct {
 	// PausedAt is when an operator paused delivery, in Unix milliseconds, or 0. Receives find no messages in a paused
 	// queue, and all other operations work as usual. It has no setting key, so files and policies cannot change it.
 	PausedAt int64 `json:"paused_at,omitzero"`
+	// History is how long the queue keeps a record of each finished message. 0 means that it keeps none.
+	History time.Duration `json:"history,omitzero"`
+	// DeliveryRate limits the deliveries to all consumers together, as in "50/s". It is empty if there is no limit.
+	DeliveryRate string `json:"delivery_rate,omitzero"`
 }
+
+// The keys of History and DeliveryRate.
+const (
+	KeyHistory      = "history"
+	KeyDeliveryRate = "delivery_rate"
+)
 
 // DefaultQueueConfig returns the defaults of SQS for a queue kind: a 30-second visibility timeout and 4 days of retention.
 // They cannot change, because a stored queue without Provenance.Defaults refers to them. Prefer [UnlimitedQueueConfig].
@@ -203,6 +213,7 @@ const (
 	maxReceivesLimit = 1000
 	maxMultiplier    = 1000
 	maxPrefetch      = 120_000
+	maxHistory       = 3650 * 24 * time.Hour
 )
 
 // Validate checks the configuration of the named queue. Errors wrap ErrInvalidConfig. It also replaces
@@ -226,6 +237,10 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("delay", c.Delay, MaxDelay)
 	case c.Retention < 0:
 		return bad("retention must not be negative, got", c.Retention)
+	case c.History < 0 || c.History > maxHistory:
+		return within(KeyHistory, c.History, maxHistory)
+	case c.Kind == KindMemory && (c.History != 0 || c.DeliveryRate != ""):
+		return fmt.Errorf("%w: a memory queue cannot have a history or a delivery rate", ErrInvalidConfig)
 	case c.IdleExpiry < 0:
 		return bad("idle_expiry must not be negative, got", c.IdleExpiry)
 	case c.Prefetch < 0 || c.Prefetch > maxPrefetch:

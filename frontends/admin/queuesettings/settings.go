@@ -52,6 +52,8 @@ func engineFields(c *settings.QueueConfig) map[string]any {
 		"delay":                    &c.Delay,
 		"receive_wait":             &c.ReceiveWait,
 		"retention":                &c.Retention,
+		"history":                  &c.History,
+		"delivery_rate":            &c.DeliveryRate,
 		"idle_expiry":              &c.IdleExpiry,
 		"prefetch":                 &c.Prefetch,
 		"retention_from":           enum{(*uint8)(&c.RetentionFrom), []string{"send", "arrival"}},
