@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -22,6 +23,8 @@ type Config struct {
 	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs and of the URLs in SNS messages, such as http://broker:9324. If empty, queue URLs have the host of each request, and SNS messages have the listener's address or a name from allowed_hosts."`
 	Validation string `yaml:"validation" oneof:"aws|relaxed|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'relaxed', clients need not wait 60 seconds to purge a queue again or recreate a deleted queue, and a queue ARN may name another region than the request unless sqs.region is set. With 'elasticmq', there is no wait either, and the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Defaults to 'aws', or to 'relaxed' in development mode. Importing an ElasticMQ file selects 'elasticmq'."`
 	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"Overrides auto_create for SQS, whose clients expect an error for a missing queue. If neither key is set, the default is 'never'."`
+
+	MaxDelay time.Duration `yaml:"max_delay" min:"15m" max:"365d" doc:"Longest DelaySeconds of a message or a queue. AWS allows 15m."`
 
 	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. Until the broker has a key, signatures are not checked and all clients are anonymous."`
 	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
@@ -43,6 +46,9 @@ type AccessKey struct {
 	SecretFile string         `yaml:"secret_file" doc:"File containing the secret access key."`
 }
 
+// awsMaxDelay is the longest DelaySeconds on AWS.
+const awsMaxDelay = 15 * time.Minute
+
 const (
 	maxAccessKeys     = 1000
 	maxAccessKeyBytes = 128 // applies to both the ID and the secret
@@ -60,6 +66,9 @@ func (c Config) resolve(host plugins.Host) Config {
 	c.URLBase = strings.TrimRight(c.URLBase, "/")
 	return c
 }
+
+// maxDelaySeconds returns the largest valid DelaySeconds.
+func (c *Config) maxDelaySeconds() int64 { return int64(cmp.Or(c.MaxDelay, awsMaxDelay) / time.Second) }
 
 // hasCooldowns reports whether clients must wait after a purge or a deletion, as on AWS.
 func (c *Config) hasCooldowns() bool { return c.Validation == "aws" }

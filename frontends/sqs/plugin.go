@@ -33,7 +33,7 @@ type Plugin struct {
 // New returns the SQS frontend with its default configuration.
 func New() *Plugin {
 	return &Plugin{config: Config{
-		Listen: ":9324", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto",
+		Listen: ":9324", Account: "000000000000", SessionTokens: "accept", MQTTPayload: "auto", MaxDelay: awsMaxDelay,
 		maxBodyBytes: defaultMaxBodyBytes, maxConnections: defaultMaxConnections,
 	}}
 }

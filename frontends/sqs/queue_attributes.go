@@ -300,7 +300,7 @@ func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 }
 
 func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, create bool) error {
-	longestDelay := int64(maxDelay)
+	longestDelay := req.server.config.maxDelaySeconds()
 	shortestRetention := int64(60)
 	longestRetention := int64(1_209_600)
 	if year := int64(settings.MaxDelay / time.Second); req.server.config.lenient() {

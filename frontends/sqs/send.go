@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -13,9 +14,6 @@ import (
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )
-
-// maxDelay is the longest DelaySeconds.
-const maxDelay = 900
 
 // traceHeader is the name of the only system attribute that clients can set. They send it either in
 // MessageSystemAttributes or as the HTTP header X-Amzn-Trace-Id.
@@ -231,7 +229,7 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 	if !awswire.ValidText(e.body) {
 		return d, fail(faultInvalidMessageContents, textCharacter, firstInvalidChar(e.body), "the message body")
 	}
-	delay, err := checkDelay(q, e)
+	delay, err := checkDelay(q, e, req.server.config.maxDelaySeconds())
 	if err != nil {
 		return d, err
 	}
@@ -303,12 +301,12 @@ func (req *request) checkTopic(rules *settings.Forwarding, m *core.Message) erro
 }
 
 // checkDelay returns the entry's core.Message.Delay.
-func checkDelay(q *core.Queue, e *entry) (time.Duration, error) {
+func checkDelay(q *core.Queue, e *entry, maxSeconds int64) (time.Duration, error) {
 	if !e.delay.isSet() {
 		return 0, nil
 	}
-	if e.delay.n < 0 || e.delay.n > maxDelay {
-		return 0, invalid(e.delay.raw, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
+	if e.delay.n < 0 || e.delay.n > maxSeconds {
+		return 0, invalid(e.delay.raw, "DelaySeconds", fmt.Sprintf("DelaySeconds must be >= 0 and <= %d.", maxSeconds))
 	}
 	if q.Config.Kind != settings.KindFIFO {
 		return core.Exactly(time.Duration(e.delay.n) * time.Second), nil

@@ -242,6 +242,8 @@ func (w *fixture) setOption(t *testing.T, a datadriven.CmdArg) {
 		w.config.AutoCreate = "messages"
 	case "always-create":
 		w.config.AutoCreate = "always"
+	case "longest-delay":
+		w.config.MaxDelay = 365 * 24 * time.Hour
 	case "url-base":
 		w.config.URLBase = a.Vals[0]
 	default:
