@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/textfile"
 )
@@ -31,13 +32,21 @@ const (
 	maxKeep      = 1000             // maximum number of messages that "receive --keep" leases at once
 )
 
-// pubFlags holds the flags of "broker pub" and "broker topic pub".
-type pubFlags struct {
-	lines      bool
+// messageFlags holds the flags that describe a message.
+type messageFlags struct {
 	attributes []string
 	message    adminapi.NewMessage
 	priority   int
-	delay, ttl time.Duration
+	ttl        time.Duration
+}
+
+// pubFlags holds the flags of "broker pub" and "broker topic pub".
+type pubFlags struct {
+	messageFlags
+	lines bool
+	delay time.Duration
+	at    string
+	due   time.Time // the value of at; zero without that flag
 }
 
 func newPubCommand(std streams) *cobra.Command {
@@ -71,19 +80,22 @@ func addPub(
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
-	f.StringArrayVar(&p.attributes, "attribute", nil, "message attribute as `NAME=VALUE`; repeatable; write \\, for a comma before another NAME=")
-	f.StringVar(&p.message.Group, "group", "", "message group")
+	p.addTo(cmd)
 	f.StringVar(&p.message.DedupID, "dedup-id", "", "deduplication ID")
-	f.StringVar(&p.message.ContentType, "content-type", "", "MIME type of the body")
-	f.IntVar(&p.priority, "priority", 4, "0 to 9, for priority queues")
 	addDuration(cmd, &p.delay, "delay", "delivery delay (default: the queue's delay)")
-	addDuration(cmd, &p.ttl, "ttl", "time until the message expires (default: the queue's retention)")
+	f.StringVar(&p.at, "at", "", "deliver at this `TIME`, such as 2030-01-31T09:00:00+01:00")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if err := p.prepare(cmd); err != nil {
 			return err
 		}
+		if err := p.prepareDelay(cmd); err != nil {
+			return err
+		}
 		defer func() { c.stomp.close(cmd.Context()) }()
-		send := func(batch []adminapi.NewMessage) error { return send(cmd.Context(), args[0], batch) }
+		send := func(batch []adminapi.NewMessage) error {
+			p.delayUntilDue(batch)
+			return send(cmd.Context(), args[0], batch)
+		}
 		fromInput := len(args) < 2 || args[1] == "-"
 		switch {
 		case p.lines && !fromInput:
@@ -93,22 +105,70 @@ func addPub(
 				"--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
 		case p.lines:
 			return p.sendLines(textfile.Decode(std.in), send)
-		case fromInput:
-			if isTerminal(std.in) {
-				fmt.Fprintln(std.err, "reading the body from the terminal; end with Ctrl-D")
-			}
-			body, err := io.ReadAll(io.LimitReader(std.in, core.MaxBodyBytes+1))
-			if err != nil {
-				return err
-			}
-			return send([]adminapi.NewMessage{p.with(body)})
 		}
-		return send([]adminapi.NewMessage{p.with([]byte(args[1]))})
+		body, err := readBody(std, args[1:])
+		if err != nil {
+			return err
+		}
+		return send([]adminapi.NewMessage{p.with(body)})
 	})
 }
 
+// prepareDelay applies --delay, or checks --at.
+func (p *pubFlags) prepareDelay(cmd *cobra.Command) (err error) {
+	if cmd.Flags().Changed("delay") {
+		p.message.Delay = new(adminapi.Duration(p.delay))
+	}
+	if !cmd.Flags().Changed("at") {
+		return nil
+	}
+	p.due, err = time.Parse(time.RFC3339, p.at)
+	switch {
+	case p.message.Delay != nil:
+		return failf(exitUsage, "--at cannot be combined with --delay")
+	case err != nil:
+		return failf(exitUsage, "invalid --at %q: use an RFC 3339 time, such as 2030-01-31T09:00:00+01:00", p.at)
+	case time.Until(p.due) < 0:
+		return failf(exitUsage, "--at %s is in the past", p.at)
+	case time.Until(p.due) > settings.MaxDelay:
+		return failf(exitUsage, "--at %s is more than 365 days from now", p.at)
+	}
+	return nil
+}
+
+// delayUntilDue applies --at to a batch that is about to be sent. Reading the input may have taken any time.
+func (p *pubFlags) delayUntilDue(batch []adminapi.NewMessage) {
+	if p.due.IsZero() {
+		return
+	}
+	delay := adminapi.Duration(max(0, time.Until(p.due)))
+	for i := range batch {
+		batch[i].Delay = &delay
+	}
+}
+
+// readBody returns the only argument. If that is absent or "-", it returns standard input.
+func readBody(std streams, args []string) ([]byte, error) {
+	if len(args) > 0 && args[0] != "-" {
+		return []byte(args[0]), nil
+	}
+	if isTerminal(std.in) {
+		fmt.Fprintln(std.err, "reading the body from the terminal; end with Ctrl-D")
+	}
+	return io.ReadAll(io.LimitReader(std.in, core.MaxBodyBytes+1))
+}
+
+func (p *messageFlags) addTo(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringArrayVar(&p.attributes, "attribute", nil, "message attribute as `NAME=VALUE`; repeatable; write \\, for a comma before another NAME=")
+	f.StringVar(&p.message.Group, "group", "", "message group")
+	f.StringVar(&p.message.ContentType, "content-type", "", "MIME type of the body")
+	f.IntVar(&p.priority, "priority", 4, "0 to 9, for priority queues")
+	addDuration(cmd, &p.ttl, "ttl", "time until the message expires (default: the queue's retention)")
+}
+
 // prepare builds the message template from the flags.
-func (p *pubFlags) prepare(cmd *cobra.Command) error {
+func (p *messageFlags) prepare(cmd *cobra.Command) error {
 	pairs, err := parsePairs("--attribute", p.attributes)
 	if err != nil {
 		return err
@@ -120,15 +180,11 @@ func (p *pubFlags) prepare(cmd *cobra.Command) error {
 	if cmd.Flags().Changed("priority") {
 		p.message.Priority = &p.priority
 	}
-	if cmd.Flags().Changed("delay") {
-		delay := adminapi.Duration(p.delay)
-		p.message.Delay = &delay
-	}
 	p.message.TTL = adminapi.Duration(p.ttl)
 	return nil
 }
 
-func (p *pubFlags) with(body []byte) adminapi.NewMessage {
+func (p *messageFlags) with(body []byte) adminapi.NewMessage {
 	m := p.message
 	if len(body) > pubBatchSize/2 {
 		m.BodyBase64 = body // as text, JSON's escapes could make the request too large

@@ -9,6 +9,9 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
@@ -87,5 +90,28 @@ func TestFailureCountsAddUpPages(t *testing.T) {
 	g := counts.sorted()
 	if len(g) != maxFailureGroups+1 || !g[0].Other || g[0].Messages != 20 || g[1].Cause != "expired" || g[1].Messages != 10 || g[2].Messages != 2 {
 		t.Errorf("got %d groups that start with %+v", len(g), g[:3])
+	}
+}
+
+func TestPubAtSendsTheRemainingTime(t *testing.T) {
+	var req adminapi.PublishRequest
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := json.UnmarshalRead(r.Body, &req); err != nil {
+			t.Error(err)
+		}
+		fmt.Fprint(w, `{"messages":[]}`)
+	}))
+	defer api.Close()
+	due := time.Now().Add(48 * time.Hour).In(time.FixedZone("", 5*60*60))
+	args := []string{"pub", "q", "--lines", "--at", due.Format(time.RFC3339Nano), "--admin", api.URL}
+	var errs bytes.Buffer
+	code := run(t.Context(), args, streams{in: strings.NewReader("a\nb\n"), out: io.Discard, err: &errs})
+	if code != exitOK || len(req.Messages) != 2 {
+		t.Fatalf("exit code %d, stderr %q, request %+v; want 0 and two messages", code, &errs, req)
+	}
+	for _, m := range req.Messages {
+		if delay := time.Duration(*m.Delay); delay < time.Until(due)-time.Millisecond || delay > 48*time.Hour {
+			t.Errorf("got the delay %v, want just under 48h", delay)
+		}
 	}
 }
