@@ -315,12 +315,13 @@ func (c *Client) check(v access.Verb, name string) error {
 }
 
 // checkOwner returns ErrForbidden if name is reserved and the client may not use it in the way that v says. Any Broker
-// principal may see that an internal queue exists.
+// principal may see that an internal queue exists, unless it is a history.
 func (c *Client) checkOwner(v access.Verb, name string) error {
 	p := &c.principal
 	operatorMay := p.Operator && v&access.Write == 0
 	brokerMay := p.Broker && (v == 0 || operatorMay)
-	if hasAnyPrefix(name, p.OwnedPrefixes) || brokerMay || !c.ReservedQueue(name) {
+	mayUse := hasAnyPrefix(name, p.OwnedPrefixes) || brokerMay
+	if !c.ReservedQueue(name) || mayUse && !c.engine.isHistory(name) {
 		return nil
 	}
 	return &denial{kind: "queue", verb: v, resource: name, reserved: true}

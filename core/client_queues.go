@@ -160,6 +160,8 @@ func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 // Purge is fast even with a large backlog. It gives the queue a new storage ID, and the data under the old ID is
 // deleted in the background.
 //
+// An operator's purge also empties the queue's history.
+//
 // A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error
 // is ErrOutcomeUnknown.
 func (c *Client) Purge(ctx context.Context, name string) error {
@@ -172,7 +174,7 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 	return c.engine.purgeIf(ctx, c, name, func(*queue) (bool, error) { return true, nil })
 }
 
-// Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
+// Delete removes a queue, its messages and its history. Waiting receives return ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
 	if c.homeRouter() != nil {
 		if err := c.authorize(access.Manage, name); err != nil {
@@ -281,7 +283,11 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 // In a sharded broker, each partition of the source moves its messages to the destination's partition on the same
 // shard. The error is ErrCrossShard if the destination lacks such a partition.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
-	if r := c.router(); r != nil {
+	if o.History && o.Filter.IsZero() {
+		return MoveTask{}, fmt.Errorf("%w: choose the entries of the history with IDs or a filter", ErrInvalidArgument)
+	}
+	o = o.WithDefaults()
+	if r := c.router(); r != nil && !o.History {
 		if err := c.checkMove(o); err != nil {
 			return MoveTask{}, err
 		}
@@ -309,10 +315,21 @@ func (c *Client) checkMove(o MoveOptions) error {
 	if _, err := o.Filter.Compile(0); err != nil {
 		return err
 	}
-	if err := c.authorizeMove(&o); err != nil || o.Destination == "" || c.router() != nil {
+	if err := c.authorizeFilter(o.Source, &o.Filter, o.History); err != nil {
 		return err
 	}
-	return c.engine.checkMoveTarget(o.Source, o.Destination)
+	if err := c.authorizeMove(&o); err != nil {
+		return err
+	}
+	if hasTimes := o.Filter.From != 0 || o.Filter.Until != 0; hasTimes && !o.CheckOnly {
+		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without them
+			return err
+		}
+	}
+	if routed := c.router() != nil && !o.History; routed || o.Destination == "" {
+		return nil
+	}
+	return c.engine.checkMoveTarget(&o)
 }
 
 // CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,

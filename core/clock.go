@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -76,6 +77,9 @@ func (e *Engine) warnOfGrace() {
 	var messages, idleQueues int64
 	var examples []string
 	err := walkQueueRecords(e.store, func(qid QID, rec *record.Queue, st record.QueueState) (err error) {
+		if e.isHistory(rec.Name) {
+			return nil
+		}
 		rec = e.resolver.resolve(rec)
 		n := st.Messages
 		rule := e.idle.rule(rec)
@@ -151,6 +155,9 @@ func MarkRestored(ctx context.Context, o Options) (expiring int64, err error) {
 	}
 	end := time.Now().Add(clock.DefaultGracePeriod).UnixMilli()
 	err = walkQueueRecords(o.Store, func(qid QID, rec *record.Queue, st record.QueueState) error {
+		if strings.HasPrefix(rec.Name, settings.HistoryPrefix) {
+			return nil
+		}
 		n, err := countPastRetention(o.Store, qid, rec.Config, st, end, ctx.Done())
 		expiring += n
 		return cmp.Or(err, ctx.Err())

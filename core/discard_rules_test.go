@@ -26,6 +26,7 @@ func eachDiscardRule(t *testing.T, test func(*testing.T, *aclNode, discardExampl
 		settings.DiscardByMaxReceives: {config{Redelivery: settings.Redelivery{MaxReceives: 1}}, 2},
 		settings.DiscardByPersistence: {config{Redelivery: persistentOnly}, 0}, // it depends on the consumers
 		settings.DiscardByIdleExpiry:  {config{IdleExpiry: time.Minute, DiscardIdle: true}, 2},
+		settings.DiscardByHistory:     {config{History: time.Minute}, 0}, // see TestShorteningAHistory
 	}
 	for _, rule := range settings.DiscardRules() {
 		t.Run(rule.Key, func(t *testing.T) {
@@ -72,7 +73,21 @@ func TestHoldSuspendsEveryDiscardRule(t *testing.T) {
 			if !errors.Is(err, core.ErrNoQueue) {
 				n.ok(err)
 			}
-			return st.Messages
+			return st.Messages + n.engine.History(queue).Entries
+		}
+		if example.config.History != 0 { // the messages must be finished
+			n.engine.Catalog().HoldDiscards(true)
+			n.ok(n.declare("operator", "held", example.config))
+			n.ok(n.send("operator", "held", core.Message{}, core.Message{}))
+			n.settleAll("held", n.leaseAll("held", 2), core.Settlement{}, false)
+			time.Sleep(5 * time.Minute)
+			kept := count("held")
+			n.engine.Catalog().HoldDiscards(false)
+			time.Sleep(5 * time.Minute)
+			if kept != 2 || count("held") != 0 {
+				t.Errorf("%d of 2 entries are left during a hold, and %d after it", kept, count("held"))
+			}
+			return
 		}
 		n.neglect(t, "free", example.config)
 		if count("free")+count("dead") == 2 {

@@ -94,6 +94,12 @@ func (x lossEstimator) count(rule settings.DiscardRule, before, after *record.Qu
 		if x.expiresSoon(before, after) {
 			return rule.Key, x.state.Messages, nil
 		}
+	case settings.DiscardByHistory:
+		history := lossEstimator{engine: x.engine}
+		history.qid, history.state = x.engine.readHistory(after.Name)
+		if n, err := history.pastRetention(&settings.QueueConfig{Retention: cfg.History}); n > 0 || err != nil {
+			return rule.Key, n, err
+		}
 	}
 	return "", 0, nil
 }
@@ -190,7 +196,8 @@ func (r *resolver) losses(
 	}
 	e := r.engine
 	err = walkQueueRecords(e.store, func(qid QID, rec *record.Queue, st record.QueueState) (err error) {
-		if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil || st.Messages == 0 {
+		empty := st.Messages == 0 && !e.histories.has(rec.Name)
+		if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil || empty {
 			return err
 		}
 		next := rec

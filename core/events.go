@@ -78,6 +78,9 @@ type queueEvent struct {
 // recordEvent passes an event to the observers and to the queue's traces when the batch commits. The caller holds the
 // sequencer lock.
 func (e *Engine) recordEvent(batch *commit.Batch, ev *queueEvent) {
+	if e.isHistory(ev.queue) {
+		return
+	}
 	if e.events.Wants(ev.kind) {
 		e.recordForObservers(batch, ev.kind, ev.queue, ev.rec)
 	}
@@ -110,6 +113,9 @@ func (e *Engine) recordForObservers(batch *commit.Batch, kind, queue string, rec
 // recordDiscard counts and reports a message that the batch deletes without an acknowledgement. The record and the
 // client that caused the discard may be nil.
 func (q *queue) recordDiscard(batch *commit.Batch, seq Seq, rec []byte, reason discard.Reason, by *inspect.Client) {
+	if q.historyOf != "" {
+		return
+	}
 	kind := event.Discarded
 	if reason == discard.Expired || reason == discard.Retention {
 		kind = event.Expired

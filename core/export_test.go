@@ -71,3 +71,6 @@ func CollectBodies(e *Engine) { e.reaper.CollectBodies() }
 
 // MaxIdleMeters returns how many unloaded queues keep their meters, given Options.BindingBytes.
 func MaxIdleMeters(bindingBytes int64) int { return maxIdleMeters(bindingBytes) }
+
+// SetReplayWindow sets how many entries a replay sorts at a time.
+func SetReplayWindow(e *Engine, n int) { e.replayWindow = n }

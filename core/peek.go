@@ -66,6 +66,8 @@ type SearchOptions struct {
 	// then replaces After. It cannot be combined with Count.
 	Reverse bool
 	Before  ReversePos
+	// History searches the queue's history instead of its messages, which only an operator may do.
+	History bool
 }
 
 // SearchPage is the result of one step of a search.
@@ -116,7 +118,8 @@ type search struct {
 	// those that do not match are marked as gone. The task must find out which were deleted during the scan.
 	task *moveTask
 
-	newest []Ref // the messages that a reverse search examines next
+	period *[2]Seq // see narrowToPeriod; nil until it is known
+	newest []Ref   // the messages that a reverse search examines next
 
 	qid       QID // the queue's incarnation when the batch was read
 	batch     []candidate
@@ -255,6 +258,9 @@ func (s *search) read() error {
 	}
 	if s.task != nil {
 		last = min(last, s.task.last)
+	}
+	if first, last, err = s.narrowToPeriod(first, last); err != nil {
+		return err
 	}
 	if !inMemory {
 		return s.readStore(start, first, last)

@@ -54,8 +54,15 @@ func (s *search) readReverse(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if s.History && before > first {
+		var last Seq
+		if first, last, err = s.narrowToPeriod(first, before-1); err != nil {
+			return err
+		}
+		before = last + 1
+	}
 	if !inMemory {
-		return s.readStoreReverse(ctx, first, before)
+		return s.readStoreReverse(ctx, first, max(before, first))
 	}
 	for i, seq := range slices.Backward(seqs) {
 		if !s.test(Place{}, seq, recs[i], true) {

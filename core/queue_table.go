@@ -74,7 +74,9 @@ func (c *queueTable) removeUnused(q *queue) bool {
 	if q.refs.Load() > 0 {
 		return false
 	}
-	q.engine.meters.Unload(q.name, q.meter)
+	if q.historyOf == "" {
+		q.engine.meters.Unload(q.name, q.meter)
+	}
 	delete(c.demanded, q)
 	delete(c.byName, q.name)
 	return true
@@ -152,13 +154,15 @@ func (e *Engine) acquireAsIs(name string) (q *queue, loaded bool, err error) {
 		return nil, false, err
 	}
 	q = e.queues.acquire(name)
-	if q != nil {
-		return q, false, nil
+	if loaded = q == nil; loaded {
+		e.queues.loadMu.Lock()
+		q, err = e.loadQueue(name)
+		e.queues.loadMu.Unlock()
 	}
-	e.queues.loadMu.Lock()
-	defer e.queues.loadMu.Unlock()
-	q, err = e.loadQueue(name)
-	return q, true, err
+	if err == nil && q.lacksHistory() {
+		e.createHistory(q)
+	}
+	return q, loaded, err
 }
 
 // queueRecord returns the record of the named queue, for callers that only read its settings. The queue may be marked as
@@ -200,6 +204,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	}
 	q = e.newQueue(rec, qid, st, false)
 	q.redeliverBelow = min(st.Watermark, e.queues.uncleanBelow)
+	e.openHistory(q)
 	q.ref()
 	e.queues.add(q)
 	return q, nil
@@ -274,6 +279,9 @@ func (q *queue) goLocked(f func()) {
 // The caller removes it from the queueTable.
 func (q *queue) closeLocked() {
 	q.lanes.Close()
+	if w := q.history.Swap(nil); w != nil {
+		w.to.unref()
+	}
 	if q.timer != nil {
 		q.timer.Stop()
 	}

@@ -324,7 +324,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 	defer e.queues.loadMu.Unlock()
 	_, known := e.meters.Counters(name)
 	var qid QID
-	if q := e.queues.get(name); !known && (q == nil || !q.isDeleted()) {
+	if q := e.queues.get(name); !known && !e.isHistory(name) && (q == nil || !q.isDeleted()) {
 		// Look up the name again, because the queue may have been deleted since its name was listed.
 		if qid, err = e.store.QueueID(name); err != nil {
 			return err
@@ -377,7 +377,7 @@ func (e *Engine) SurveyRange(ctx context.Context, after, last string, visit func
 	err := record.WalkNames(e.store, after, last, func(name string, qid QID) error {
 		if a, known, empty := e.meters.Activity(name); known {
 			visit(a)
-		} else if !empty {
+		} else if !empty && !e.isHistory(name) {
 			st, _ := record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
 			largest = max(largest, st.Messages)
 			visit(Activity{Name: name, Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt})

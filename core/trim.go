@@ -125,6 +125,10 @@ func (q *queue) trimBatchLocked() bool {
 // Messages that are on their way to the dead-letter queue count toward neither limit. After a restart, MaxBytes therefore
 // applies only once their sizes are known.
 func (q *queue) needsTrimLocked(n, size int64) bool {
+	if q.historyOf != "" {
+		st := &q.journal.State
+		return st.Messages+n > 0 && st.StoredBytesWith(n, size) > q.engine.histories.limit.Load()
+	}
 	c := q.rec.Config
 	if c.Overflow != settings.OverflowDropOldest || q.lanes.DiscardsHeld {
 		return false

@@ -156,7 +156,10 @@ func (r *reclaimer) maybeStart() {
 	due := r.ready
 	r.ready = r.take()
 	r.collectedAt = now
-	if !r.db.watch.needsSpace() || len(due.spans) == 0 {
+	// Histories drop their entries as the store fills, and that space must be free before live messages need it.
+	w := r.db.watch
+	tight := w.needsSpace() || w.used.Load() > 3*w.room.Load()
+	if !tight || len(due.spans) == 0 {
 		return // with enough space, the shrinker decides what is worth a compaction
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -12,6 +12,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -42,11 +43,15 @@ type Filter struct {
 	//   - a reason, a colon and the consumer's whole explanation, such as "rejected: out of stock"
 	//   - any other text, which the consumer's explanation must contain
 	Cause string
+	// From and Until limit the enqueue time, in Unix milliseconds. Until is exclusive. For an entry of a history, that is the
+	// time at which its message was finished.
+	From, Until int64             `json:",omitzero"`
+	Outcomes    []message.Outcome `json:",omitzero"` // any of these; only the entries of a history have one
 }
 
 // IsZero reports whether the filter has no condition.
 func (f *Filter) IsZero() bool {
-	return len(f.IDs)+len(f.States) == 0 && f.MinAge == 0 && f.MaxAge == 0 &&
+	return len(f.IDs)+len(f.States)+len(f.Outcomes) == 0 && f.MinAge == 0 && f.MaxAge == 0 && f.From == 0 && f.Until == 0 &&
 		f.Text == "" && strings.TrimSpace(f.Selector) == "" && f.Group == "" && f.Source == "" && f.Cause == ""
 }
 
@@ -81,6 +86,15 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		return invalid("an age must not be negative")
 	case f.MaxAge > 0 && f.MinAge > f.MaxAge:
 		return invalid("no message can be both older than %v and newer than %v", f.MinAge, f.MaxAge)
+	case f.From < 0 || f.Until < 0:
+		return invalid("a time must be after 1970")
+	case f.Until != 0 && f.From >= f.Until:
+		return invalid("from must be earlier than until")
+	}
+	for _, o := range f.Outcomes {
+		if !slices.Contains(message.Outcomes(), o) {
+			return invalid("unknown outcome %.100q: use one of %v", o, message.Outcomes())
+		}
 	}
 	for _, text := range f.IDs {
 		if id, ok := ParseID(text); ok {
@@ -143,6 +157,20 @@ func modifiedUTF8(text string) (b []byte) {
 // Cost returns the most work that the selector does for a typical message; see [selector.Selector.Cost].
 func (m *Matcher) Cost() int { return m.selector.Cost() + m.lateSelector.Cost() }
 
+// Period returns the enqueue times [from, until) that the filter's times and ages allow. A bound of 0 is open.
+func (m *Matcher) Period() (from, until int64) {
+	f := &m.filter
+	from = f.From
+	if f.MaxAge > 0 {
+		from = max(from, m.now-f.MaxAge.Milliseconds())
+	}
+	until = f.Until
+	if f.MinAge > 0 {
+		until = clock.Earliest(until, m.now-f.MinAge.Milliseconds()+1)
+	}
+	return from, until
+}
+
 // Headers tests the conditions that need neither the body nor the delivery state. It fails rather than skip a message
 // for which the selector needs too much work.
 func (m *Matcher) Headers(s *message.Stored) (bool, error) {
@@ -153,6 +181,9 @@ func (m *Matcher) Headers(s *message.Stored) (bool, error) {
 		f.Group != "" && f.Group != string(s.Group),
 		f.MinAge > 0 && age < f.MinAge.Milliseconds(),
 		f.MaxAge > 0 && age > f.MaxAge.Milliseconds(),
+		s.EnqueuedAt < f.From,
+		f.Until != 0 && s.EnqueuedAt >= f.Until,
+		len(f.Outcomes) > 0 && !slices.Contains(f.Outcomes, s.Outcome()),
 		f.Source != "" && f.Source != s.DeadLetter.Source,
 		f.Cause != "" && !m.hasCause(s):
 		return false, nil

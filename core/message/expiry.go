@@ -10,7 +10,7 @@ const PropertyOriginalExpiration = "originalExpiration"
 func (s *Stored) Immediate() bool { return s.ExpiresAt == s.EnqueuedAt }
 
 // ClearExpiry removes the message's expiry time, and resets the headers that the publisher used to set the expiry. If
-// the message has fewer than MaxAttributes attributes, the old time is saved as PropertyOriginalExpiration.
+// the message has fewer than MaxStoredAttributes attributes, the old time is saved as PropertyOriginalExpiration.
 func (s *Stored) ClearExpiry() {
 	if s.ExpiresAt == 0 {
 		return
@@ -18,7 +18,7 @@ func (s *Stored) ClearExpiry() {
 	var encoded []byte
 	count := 0
 	add := func(a Attribute) {
-		if count < MaxAttributes {
+		if count < MaxStoredAttributes {
 			encoded = appendAttribute(encoded, &a)
 			count++
 		}

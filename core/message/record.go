@@ -24,6 +24,7 @@ import (
 //	   recordNames: group, deduplication ID, content type
 //	   recordTopic: topic
 //	   recordDeadLetter: reason (1), first time (8), prior receives (uvarint), source
+//	   recordFinished: the result of Finished.Append, as a string
 //	   recordAttributes: count (uvarint), then kind (1), name, type and value of each
 //	   recordInsertion: offset in the shared body (uvarint), text
 //	   body; with recordShared it is absent, but in memory the stored shared body may follow
@@ -43,6 +44,7 @@ const (
 	recordTopic
 	recordShared
 	recordInsertion
+	recordFinished
 )
 
 // recordHeadBytes returns the offset of the optional fields.
@@ -267,13 +269,14 @@ func Reencode(s *Stored, counted int) []byte {
 		counted: counted, // carried over from the original record
 		flags: flagIf(names > 0, recordNames) | flagIf(s.attributeCount > 0, recordAttributes) |
 			flagIf(s.DeadLetter.Reason != DeadLetterNone, recordDeadLetter) | flagIf(len(s.Topic) > 0, recordTopic) |
-			flagIf(s.ref != nil, recordShared) | flagIf(s.ref != nil && s.insertion != nil, recordInsertion),
+			flagIf(s.ref != nil, recordShared) | flagIf(s.ref != nil && s.insertion != nil, recordInsertion) |
+			flagIf(len(s.finished) > 0, recordFinished),
 	}
 	body := s.Body
 	if s.ref != nil {
 		body = s.ref[:]
 	}
-	contentBytes := len(body) + names + len(s.Topic) + len(s.DeadLetter.Source) + len(s.attributes)
+	contentBytes := len(body) + names + len(s.Topic) + len(s.DeadLetter.Source) + len(s.finished) + len(s.attributes)
 	b := h.append(make([]byte, 0, recordHeaderBytes+recordSizeBytes+contentBytes+50))
 	if s.ref != nil {
 		b = append(b, body...)
@@ -288,6 +291,9 @@ func Reencode(s *Stored, counted int) []byte {
 	}
 	if h.flags&recordDeadLetter != 0 {
 		b = appendDeadLetter(b, &s.DeadLetter, s.PriorReceives)
+	}
+	if h.flags&recordFinished != 0 {
+		b = change.AppendBytes(b, s.finished)
 	}
 	if h.flags&recordAttributes != 0 {
 		b = binary.AppendUvarint(b, uint64(s.attributeCount))
@@ -472,6 +478,9 @@ func Decode(rec []byte, s *Stored) error {
 		s.DeadLetter.FirstAt = int64(r.Uint64())
 		s.PriorReceives = r.Uvarint32()
 		s.DeadLetter.Source = string(r.Bytes())
+	}
+	if rec[1]&recordFinished != 0 {
+		s.finished = r.Bytes()
 	}
 	count := uint64(0)
 	if rec[1]&recordAttributes != 0 {

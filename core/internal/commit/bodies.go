@@ -134,6 +134,7 @@ type bodySegment struct {
 	bytes int   // size of the bodies; an estimate if they were added before the engine started
 	dead  bool  // the segment can be removed: it is closed, and the removal of its last reference is durable
 
+	kept        int           // references that the current operation removes without leaving a body unused
 	released    bool          // a reference has been removed since the last bodyCollection
 	collectable bool          // the next bodyCollection includes the segment
 	collected   bool          // a body without references may have been deleted
@@ -189,6 +190,13 @@ func (t *BodyStore) refer(batch *Batch, ref *message.BodyRef) {
 	t.mark(ref)
 }
 
+// keep announces that a reference to a body that is still in use will be removed. That is no reason for a bodyCollection.
+func (t *BodyStore) keep(ref *message.BodyRef) {
+	if seg := t.byID[ref.Segment()]; seg != nil {
+		seg.kept++
+	}
+}
+
 // addRefs adds n to a segment's reference count. If the segment is missing or the count would become negative, the data
 // is corrupt. addRefs then logs an error and changes nothing.
 func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
@@ -197,7 +205,11 @@ func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
 		t.seq.life.Log.Error("inconsistent reference count for shared bodies", "segment", uint64(id), "references", n)
 		return
 	}
-	seg.released = seg.released || n < 0
+	if n < 0 && seg.kept > 0 {
+		seg.kept--
+	} else if n < 0 {
+		seg.released = true
+	}
 	if n > 0 && seg.marks != nil {
 		seg.marks.added = true
 	}

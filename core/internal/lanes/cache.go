@@ -241,6 +241,9 @@ func (dp *Dispatcher) mayCache(rec []byte) bool {
 	return c.allows(total, false) || c.allows(total, dp.Consumed()) // the first test avoids reading the clock
 }
 
+// AddUncached is like Add for a message of the default lane that nobody is expected to receive.
+func (dp *Dispatcher) AddUncached(s change.Seq, rec []byte) { dp.lanes.Tail.add(s, rec, false) }
+
 func (l *Lane) searched() bool { return l.Place.Kind != change.PlaceGroup }
 
 func (l *Lane) evict() {

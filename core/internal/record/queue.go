@@ -229,9 +229,12 @@ type QueueState struct {
 }
 
 // StoredBytes estimates the space that the queue's messages take in the store, without compression or shared bodies.
-func (s *QueueState) StoredBytes() int64 {
+func (s *QueueState) StoredBytes() int64 { return s.StoredBytesWith(0, 0) }
+
+// StoredBytesWith is like StoredBytes with n more messages of the given total size.
+func (s *QueueState) StoredBytesWith(n, size int64) int64 {
 	const messageOverhead = 64
-	return s.Bytes + messageOverhead*s.Messages
+	return s.Bytes + size + messageOverhead*(s.Messages+n)
 }
 
 // fields returns the numbers that make up the stored form of s. To keep those numbers small, OldState, Watermark and

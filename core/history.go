@@ -1,0 +1,275 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/commit"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// The history of a queue is an internal queue with one lane, which holds an entry for each finished message (ADR 50). No
+// client can name it. Operators reach it through the name of its source, the queue that it belongs to.
+//
+// A loaded source holds a reference to its history. A history is locked after all other queues.
+
+// ErrNoHistory means that a queue keeps no history. It wraps ErrInvalidArgument.
+var ErrNoHistory = fmt.Errorf("%w: the queue has no history; see the setting %q", ErrInvalidArgument, settings.KeyHistory)
+
+func historyName(source string) string { return settings.HistoryPrefix + source }
+
+// isHistory reports whether a queue is a history; see also RequireFormat.
+func (e *Engine) isHistory(name string) bool {
+	return strings.HasPrefix(name, settings.HistoryPrefix) && e.format.raised.Load()
+}
+
+// openHistory links a queue that is being loaded to its history, if it has one. The caller holds e.queues.loadMu.
+func (e *Engine) openHistory(q *queue) {
+	if !e.histories.has(q.name) {
+		return
+	}
+	to, err := e.loadQueue(historyName(q.name))
+	if err != nil { // the queue must stay usable
+		e.life.LogError("failed to read history", err, "queue", q.name)
+	}
+	q.history.Store(&historyWriter{to: to})
+	q.syncHistoryLocked() // nobody else has the queue yet
+}
+
+// lacksHistory reports whether createHistory has work to do.
+func (q *queue) lacksHistory() bool {
+	return q.config().History != 0 && q.history.Load() == nil && q.engine.shard == HomeShard
+}
+
+// createHistory creates the history of q if it lacks one. The caller holds no lock.
+func (e *Engine) createHistory(q *queue) {
+	e.queues.loadMu.Lock()
+	defer e.queues.loadMu.Unlock()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.lacksHistory() || q.lanes.Closed || e.RequireFormat() != nil {
+		return
+	}
+	if !e.histories.has(q.name) { // a salvage can leave a history without its source
+		cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
+		cfg.Retention = q.rec.Config.History
+		cfg.Overflow = settings.OverflowDropOldest
+		now := e.clock.Now()
+		rec := &record.Queue{Name: historyName(q.name), CreatedAt: now, ModifiedAt: now, Config: &cfg}
+		if _, _, err := e.storeNew("", nil, rec, nil); err != nil {
+			return // the engine has stopped
+		}
+		e.histories.resize(q.name, 0)
+	}
+	e.openHistory(q)
+	e.histories.start(e)
+}
+
+// withHistoryLocked calls f with the history of q locked. The history may be damaged, and then is not loaded.
+func (q *queue) withHistoryLocked(f func(history *queue) error) error {
+	w := q.history.Load()
+	switch {
+	case w == nil:
+		return ErrNoHistory
+	case w.to == nil:
+		return fmt.Errorf("history of queue %q: %w", q.name, ErrCorrupt)
+	}
+	w.to.mu.Lock()
+	defer w.to.mu.Unlock()
+	if err := w.to.usableLocked(); err != nil && !errors.Is(err, ErrCorrupt) {
+		return err
+	}
+	return f(w.to)
+}
+
+// syncHistoryLocked makes the queue's History setting the retention period of its history. A history that has been turned
+// off keeps the last one.
+func (q *queue) syncHistoryLocked() {
+	keep := q.rec.Config.History
+	if w := q.history.Load(); w == nil || w.to == nil || keep == 0 || w.to.config().Retention == keep {
+		return
+	}
+	_ = q.withHistoryLocked(func(history *queue) error { // after an error, Engine.syncHistory tries again
+		rec := *history.rec
+		rec.Config = new(rec.Config.Clone())
+		rec.Config.Retention = keep
+		_, err := history.storeRecordLocked(&rec)
+		return err
+	})
+}
+
+// syncHistory is like queue.syncHistoryLocked for a source that may not have been loaded since the policies changed.
+func (e *Engine) syncHistory(name string) error {
+	sourceName := strings.TrimPrefix(name, settings.HistoryPrefix)
+	source, sourceErr := e.Catalog().Describe(sourceName)
+	history, err := e.Catalog().Describe(name)
+	if sourceErr != nil || err != nil {
+		return nil // the stored period applies
+	}
+	if keep := source.Config.History; keep == 0 || keep == history.Config.Retention {
+		return nil
+	}
+	return e.withQueue(sourceName, func(q *queue) error {
+		q.syncHistoryLocked()
+		return nil
+	})
+}
+
+// removeHistoryLocked calls remove, which purges or deletes a queue, for the history of q if it has one. Call it before
+// doing the same to q, so that a crash cannot leave the history behind.
+func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*commit.Result, error)) error {
+	if w := q.history.Load(); w == nil || w.to == nil { // for the latter, see deleteDamagedHistory
+		return nil
+	}
+	return q.withHistoryLocked(func(history *queue) error {
+		_, err := remove(history, c)
+		return err
+	})
+}
+
+// deleteDamagedHistory deletes the history of the named queue if it cannot be loaded. The caller holds no lock.
+func (e *Engine) deleteDamagedHistory(source string) error {
+	if !e.histories.has(source) {
+		return nil
+	}
+	if _, err := e.queueRecord(historyName(source)); !errors.Is(err, ErrCorrupt) {
+		return nil
+	}
+	if _, err := e.deleteUnreadable(e.broker, historyName(source), func(*queue) bool { return true }); err != nil {
+		return err
+	}
+	if q := e.queues.get(source); q != nil {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.history.Store(nil)
+	}
+	return nil
+}
+
+// authorizeHistory checks that c may use the history of the named queue, and that there is one.
+func (c *Client) authorizeHistory(name string) error {
+	e := c.engine
+	switch {
+	case !c.principal.Broker || !c.principal.Operator:
+		return c.auditDenial(&denial{user: c.principal.Name, kind: "queue", verb: access.Read, resource: historyName(name)})
+	case e.shard != HomeShard:
+		return fmt.Errorf("%w: histories are on shard 0; use one of its nodes", ErrCrossShard)
+	}
+	if err := c.authorize(access.Read, name); err != nil {
+		return err
+	}
+	if _, err := e.queueRecord(name); err != nil { // also creates or updates the history
+		return err
+	}
+	if !e.histories.has(name) {
+		return ErrNoHistory
+	}
+	return nil
+}
+
+// authorizeFilter makes the checks of a search or task that depend on whether it uses the queue's history.
+func (c *Client) authorizeFilter(name string, f *inspect.Filter, history bool) error {
+	switch {
+	case history:
+		return c.authorizeHistory(name)
+	case len(f.Outcomes) > 0:
+		return fmt.Errorf("%w: only the entries of a history have an outcome", ErrInvalidArgument)
+	}
+	return nil
+}
+
+// PurgeHistory deletes the entries of a queue's history, and keeps its messages. Only an operator may call it.
+func (c *Client) PurgeHistory(ctx context.Context, name string) error {
+	if err := c.authorizeHistory(name); err != nil {
+		return err
+	}
+	e := c.engine
+	if err := e.deleteDamagedHistory(name); err != nil {
+		return err
+	}
+	err := e.withQueueToEmpty(name, func(*queue) bool { return true }, func(q *queue) error {
+		return q.removeHistoryLocked(c, (*queue).purgeLocked)
+	})
+	if err != nil {
+		return err
+	}
+	return e.readBarrier(ctx)
+}
+
+// HistoryStats describes the durable entries of a queue's history.
+type HistoryStats struct {
+	Entries  int64
+	Bytes    int64 // estimated space in the store, without compression
+	OldestAt int64 // when the first entry was finished, in Unix milliseconds; 0 if there is none
+}
+
+// History describes the history of the named queue without loading it. The result is zero if there is none.
+func (e *Engine) History(name string) HistoryStats {
+	qid, st := e.readHistory(name)
+	if st.Messages == 0 {
+		return HistoryStats{}
+	}
+	return HistoryStats{Entries: st.Messages, Bytes: st.StoredBytes(), OldestAt: e.oldestHead(nil, qid, st)}
+}
+
+// readHistory returns the stored state of a queue's history. Damage is reported when the history is used.
+func (e *Engine) readHistory(source string) (qid QID, st record.QueueState) {
+	if e.histories.has(source) {
+		qid, _ = e.store.QueueID(historyName(source))
+		st, _ = record.ReadQueueState(e.store, qid)
+	}
+	return qid, st
+}
+
+// SkippedHistoryEntries counts the finished messages that got no entry, because the disk was full or data was damaged.
+func (e *Engine) SkippedHistoryEntries() int64 { return e.histories.skipped.Load() }
+
+// narrowToPeriod limits the range [first, last] of a history's sequence numbers to the entries that the filter's times can match.
+func (s *search) narrowToPeriod(first, last Seq) (_, _ Seq, err error) {
+	if !s.History {
+		return first, last, nil
+	}
+	if s.period == nil {
+		from, until := s.matcher.Period()
+		period := [2]Seq{first, last + 1}
+		if from != 0 {
+			period[0], err = s.firstFinishedSince(from, first, last+1)
+		}
+		if until != 0 && err == nil {
+			period[1], err = s.firstFinishedSince(until, period[0], last+1)
+		}
+		s.period = &period
+	}
+	return max(first, s.period[0]), min(last, s.period[1]-1), err
+}
+
+// firstFinishedSince returns the sequence number in [low, high] that separates the entries that were finished before the given
+// time from the others. A binary search finds it, because entries are in the order of their times.
+func (s *search) firstFinishedSince(at int64, low, high Seq) (Seq, error) {
+	for low < high {
+		middle := low + (high-low)/2
+		var earlier Seq // the first entry from middle on, if that is too old
+		err := s.engine.store.Messages(s.qid, Place{}, middle, high, func(seq Seq, rec []byte) bool {
+			damaged := message.CheckRecord(rec) != nil
+			if !damaged && message.EnqueuedAt(rec) < at {
+				earlier = seq
+			}
+			return damaged
+		})
+		switch {
+		case err != nil:
+			return 0, err
+		case earlier != 0:
+			low = earlier + 1
+		default:
+			high = middle
+		}
+	}
+	return high, nil
+}
