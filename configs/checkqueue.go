@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/internal/deliveryrate"
 )
 
 // Limits on the queues that are declared in the configuration.
@@ -76,10 +78,15 @@ func (k *checker) kind(key string, q Queue) {
 	}
 }
 
-// queue validates q's shards, redelivery multiplier and tags. Their rules are too complex for the "min" and "max"
-// struct tags that limit the other settings.
+// queue validates q's shards, delivery rate, redelivery multiplier and tags. Their rules are too complex for the "min"
+// and "max" struct tags that limit the other settings.
 func (k *checker) queue(c Config, key string, q Queue) {
 	k.shards(c, key, q)
+	if q.DeliveryRate != nil {
+		if _, err := deliveryrate.Interval(*q.DeliveryRate); err != nil {
+			k.fail(key+".delivery_rate", "%w", err)
+		}
+	}
 	if m := q.Redelivery.Multiplier; m != nil {
 		if err := checkMultiplier(*m); err != nil {
 			k.fail(key+".redelivery.multiplier", "%w", err)
@@ -99,6 +106,9 @@ func CheckQueueSetting(f Field, value any) error {
 	switch f.Key {
 	case "redelivery.multiplier":
 		return checkMultiplier(value.(float64))
+	case "delivery_rate":
+		_, err := deliveryrate.Interval(value.(string))
+		return err
 	case "tags":
 		return checkTags(value.(map[string]string))
 	}

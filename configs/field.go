@@ -68,7 +68,7 @@ func (f Field) Help() string {
 	if isAmount && !f.max.IsValid() && f.min.CanInt() && f.min.Int() <= 1 {
 		return f.Doc
 	}
-	if bounds := f.bounds(); bounds != "" {
+	if bounds := f.bounds(); bounds != "" && f.Kind != kindString {
 		return strings.TrimSpace(f.Doc + " Must be " + bounds + ".")
 	}
 	return f.Doc
@@ -274,7 +274,7 @@ func (f *Field) parseConstraints(tag reflect.StructTag) error {
 		case name == "max" && isNumeric:
 			f.max = reflect.New(f.typ).Elem()
 			err = f.parse(f.max, text)
-		case name == "zero" && text == unlimited && isNumeric:
+		case name == "zero" && text == unlimited && (isNumeric || f.Kind == kindString):
 			f.Unlimited = true
 		case name == "oneof" && f.isScalar() && !f.secret:
 			f.OneOf = strings.Split(text, "|")

@@ -23,6 +23,8 @@ const everything = `queues:
     receive_wait: 20s
     idle_expiry: 7d
     prefetch: 200
+    history: 1h
+    delivery_rate: 50/s
     retention: 1d12h
     max_message_size: 64 KiB
     max_messages: 10
@@ -63,7 +65,7 @@ func everyKey() []configs.Queue {
 		{
 			Name: "jobs.fifo", FIFO: new(true), Priority: new(false),
 			VisibilityTimeout: new(90 * time.Minute), Delay: new(500 * time.Millisecond), ReceiveWait: new(20 * time.Second),
-			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200),
+			IdleExpiry: new(7 * 24 * time.Hour), Prefetch: new(200), History: new(time.Hour), DeliveryRate: new("50/s"),
 			Retention: new(36 * time.Hour), MaxMessageSize: new(int64(64 << 10)), MaxMessages: new(int64(10)), MaxSize: new(int64(1e9)),
 			Overflow: "drop-oldest", ContentDedup: new(true), DedupScope: "group", DeliveryRecords: "sync", RetentionFrom: "arrival",
 			CopyTo: []string{"dead.fifo", "plain"}, ForwardTo: "other", PublishTopic: "a/{b}", Shards: &configs.ShardSet{List: []int{0}},

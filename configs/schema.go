@@ -118,7 +118,8 @@ func (f Field) kindSchema() schema {
 // schema returns the JSON Schema for the value of f.
 func (f Field) schema() schema {
 	s := f.kindSchema()
-	if f.Unlimited {
+	unlimitedAmount := f.Unlimited && f.Kind != kindString
+	if unlimitedAmount {
 		pattern := "^" + unlimited + "$"
 		if withUnit, ok := s["pattern"].(string); ok {
 			pattern += "|" + withUnit
@@ -131,7 +132,7 @@ func (f Field) schema() schema {
 			s[keyword] = f.export(bound)
 		}
 	}
-	if f.Unlimited {
+	if unlimitedAmount {
 		s["minimum"] = 0
 	}
 	if help := f.Help(); help != "" {

@@ -121,6 +121,7 @@ func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
 		facts.PolledAt = q.backlog.polledAt.Load()
 		facts.Poller = q.backlog.poller.Load()
 		facts.AckedAt = q.backlog.ackedAt
+		facts.RateLimitedAt = q.rateLimitedAtLocked()
 		progress := q.progressLocked(e.Now(), delayed)
 		facts.Flow = progress.Flow
 		facts.Stalled = progress.Trouble() == inspect.Stalled

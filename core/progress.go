@@ -74,6 +74,9 @@ func (q *queue) progressLocked(now, delayed int64) inspect.Progress {
 		// An old message may have just become due, so its consumer gets time from the delivery on.
 		due := st.OldestAt + q.rec.Config.Delay.Milliseconds()
 		p.QuietSeconds = (now - max(due, q.backlog.startedAt, q.backlog.ackedAt, q.engine.openedAt)) / 1000
+		if q.pace != nil {
+			p.QuietSeconds -= int64(q.pace.interval.Seconds()) // the rate explains that much silence
+		}
 	}
 	return p
 }

@@ -71,6 +71,39 @@ func TestPolicyPrecedenceAcrossReloadAndRestart(t *testing.T) {
 	wantSetting(t, n, "new", "priority", "true policy >")
 }
 
+func TestDeliveryRateCanBeSetOverriddenAndUnset(t *testing.T) {
+	n := run(t, broker.Set("queues", "{q: {}, free: {delivery_rate: unlimited}}"),
+		broker.Set("policies", `[{match: exempt, delivery_rate: unlimited}, {match: ">", delivery_rate: 50/s}]`))
+	wantRate := func(queue, want string) {
+		t.Helper()
+		q, err := n.Client().Queue(t.Context(), queue)
+		if err != nil || q.Config.DeliveryRate != want {
+			t.Errorf("queue %s has the rate %q (error %v), want %q", queue, q.Config.DeliveryRate, err, want)
+		}
+	}
+	callAdmin(t, n, "POST", "/api/v1/queues", `{"name":"exempt"}`)
+	wantRate("exempt", "")
+	wantRate("free", "")
+	wantRate("q", "50/s")
+	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"delivery_rate":"1/h"}`)
+	wantRate("q", "1/h")
+	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"delivery_rate":"unlimited"}`)
+	wantRate("q", "")
+	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"unset":["delivery_rate"]}`)
+	wantRate("q", "50/s")
+
+	const want = `delivery_rate: "50" is not a rate`
+	if _, response := callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"delivery_rate":50}`); !strings.Contains(response, "is not a rate") {
+		t.Errorf("a rate without a unit returned %s", response)
+	}
+	for key, value := range map[string]string{"queues": "{q: {delivery_rate: 50}}", "policies": "[{match: q, delivery_rate: 50}]"} {
+		c := configs.Default()
+		noError(t, c.Set(key, value))
+		wantError(t, c.Check(nil), want)
+	}
+	wantError(t, reloadPolicies(t, n, "[{match: q, apply_to: [non-durable], delivery_rate: 1/s}]"), "only to queues and durable")
+}
+
 func TestRedeclaredDefaultsOverridePolicies(t *testing.T) {
 	dir := t.TempDir()
 	noError(t, run(t, broker.Data(dir), broker.Set("queues", "{file: {}}")).Close())

@@ -123,6 +123,8 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 		return before.Placement.Sends, nil
 	case expires(cfg) && !explicit:
 		return []int{core.HomeShard}, nil // a policy does not move a queue that can expire
+	case ownsHomeOnlySetting(cfg) && !explicit:
+		return []int{core.HomeShard}, nil // nor one that would lose its history or delivery rate
 	case !explicit && c.router.broker.Guard(q.Name).Reserved:
 		return []int{core.HomeShard}, nil // nor one that a plugin on the home shard has reserved
 	case setting.All, setting.IsZero() && cfg.ForDeadLetters && cfg.Kind != settings.KindFIFO:
@@ -153,6 +155,13 @@ func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 
 // expires reports whether the queue is deleted once it has been unused for some time.
 func expires(cfg *settings.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.OrphanExpiry > 0 }
+
+// ownsHomeOnlySetting reports whether the queue has a history or a delivery rate that does not come from a policy.
+func ownsHomeOnlySetting(cfg *settings.QueueConfig) bool {
+	history := cfg.History != 0 && cfg.InheritedFrom(settings.KeyHistory) == ""
+	rate := cfg.DeliveryRate != "" && cfg.InheritedFrom(settings.KeyDeliveryRate) == ""
+	return history || rate
+}
 
 // checkSettings refuses the settings that cannot work with the queue's placement.
 func checkSettings(q, before *core.Queue) error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -58,6 +59,14 @@ type spreadPolicy struct{ topicPolicy }
 func (spreadPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
 	cfg.Shards = settings.ShardSet{All: true}
 	cfg.Inherited = append(cfg.Inherited, settings.InheritedSetting{Key: "shards", Policy: ">"})
+}
+
+func TestPolicyDoesNotMoveAQueueWithItsOwnHistoryOrRate(t *testing.T) {
+	f := newFixture(t, 2, func(o *core.Options) { o.Policies = spreadPolicy{} })
+	for name, cfg := range map[string]settings.QueueConfig{"history": {History: time.Hour}, "rate": {DeliveryRate: "1/s"}} {
+		f.declare(name, cfg)
+		f.wantPlacement(0, name, []int{0}, []int{0})
+	}
 }
 
 func TestPolicyCannotPreventOnDemandDeadLetterQueue(t *testing.T) {

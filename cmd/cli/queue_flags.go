@@ -20,7 +20,7 @@ var queueFlagHelp = map[string]struct{ placeholder, summary string }{
 	"receive_wait":                {"DURATION", "how long a receive waits for a message"},
 	"retention":                   {"DURATION", "how long a message is kept, or unlimited"},
 	"history":                     {"DURATION", "keep finished messages for search and replay"},
-	"delivery_rate":               {"RATE", "limit deliveries, as in 50/s, 600/m or 100/h"},
+	"delivery_rate":               {"RATE", "maximum deliveries, such as 50/s or 100/h, or unlimited"},
 	"idle_expiry":                 {"DURATION", "delete the queue once empty and unused for this long"},
 	"prefetch":                    {"N", "maximum unacknowledged messages per subscriber"},
 	"retention_from":              {"WHEN", "count a dead letter's retention from send or arrival"},

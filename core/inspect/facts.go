@@ -55,6 +55,8 @@ type Facts struct {
 	Flow     Flow
 	Stalled  bool // see Progress.Trouble
 
+	RateLimitedAt int64 // when the delivery rate last held a receive back, or 0
+
 	Holders     []Holder // the receivers that have held a message longest
 	MoreHolders int      // number of receivers that Holders omits
 	Groups      []Group  // the blocked groups with the most waiting messages

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/deliveryrate"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -270,6 +271,9 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("redelivery.max_delay", r.MaxDelay, MaxVisibility)
 	}
 
+	if _, err := deliveryrate.Interval(c.DeliveryRate); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrInvalidConfig, KeyDeliveryRate, err)
+	}
 	if err := cmp.Or(c.Forwarding.Check(name), c.Shards.check()); err != nil {
 		return err
 	}
@@ -302,6 +306,12 @@ func (c *QueueConfig) MetadataBytes() int {
 		}
 	}
 	return n
+}
+
+// DeliveryInterval returns the time between two deliveries at DeliveryRate, or 0 if there is no limit.
+func (c *QueueConfig) DeliveryInterval() time.Duration {
+	interval, _ := deliveryrate.Interval(c.DeliveryRate) // Validate has checked it
+	return interval
 }
 
 // Paused reports whether delivery is paused; see PausedAt.

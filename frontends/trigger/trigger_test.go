@@ -47,6 +47,19 @@ func TestPartialFailureRetriesOnlyTheNamedMessages(t *testing.T) {
 	}
 }
 
+func TestRequestsFollowTheDeliveryRate(t *testing.T) {
+	f := newFixture(t)
+	f.declare("q", 2, func(c *settings.QueueConfig) { c.DeliveryRate = "50/s" })
+	f.send("q", slices.Repeat([]string{"m"}, 16)...)
+	w := f.startWorker(func(http.ResponseWriter, call) {})
+	start := time.Now()
+	f.start(Trigger{Queue: "q", URL: w.url()})
+	w.awaitCalls(t, 16)
+	if took := time.Since(start); took < 190*time.Millisecond { // 6 at once, then one every 20 ms
+		t.Errorf("16 requests took only %v", took)
+	}
+}
+
 func TestLaterMessagesOfAFailedGroupCountNoAttempt(t *testing.T) {
 	for name, c := range map[string]struct {
 		handle     func(http.ResponseWriter, call)

@@ -16,11 +16,14 @@ type Search struct {
 	// Waits means that the receive can wait for its turn. Otherwise it yields only to an exclusive subscriber, because its
 	// caller would conclude that the queue is empty.
 	Waits bool
-	Now   int64 // Unix milliseconds
+	// OutOfTurn means that the queue has a delivery rate, and that other receives go first; see Dispatcher.HasTurn.
+	OutOfTurn bool
+	Now       int64 // Unix milliseconds
 
 	cursor      *SelectorCursor
 	strict      bool  // no message may overtake a poison message
 	fresh       bool  // look for a message to overtake a poison message
+	skipPoison  bool  // Dispatcher.skipPoison when the search began
 	wholeGroups bool  // finish a FIFO group before starting the next
 	last        *Lane // lane of the last message taken
 
@@ -35,6 +38,7 @@ type Search struct {
 func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
 	s.cursor = v
 	s.rest = limit
+	s.skipPoison = dp.skipPoison
 	dp.lanes.cache.receivedAt = s.Now
 	sub := s.Subscriber
 	if sub != nil {

@@ -159,7 +159,7 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 	ls := dp.lanes
 	waiting := dp.BlockedGroups(mu)
 	// If only receives with a selector are waiting, a FIFO group is also blocked by a first message that none matches.
-	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
+	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len+dp.Waiters.Paced.Len == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
 			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
 				waiting[l] = l.Count
@@ -209,7 +209,7 @@ func (dp *Dispatcher) explainGroup(l *Lane) (inspect.Group, change.Seq) {
 	}
 
 	group := inspect.Group{Reason: inspect.GroupConsumer, Holder: inspect.Holder{Receiver: l.Holder.Receiver}}
-	if w := l.Holder.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
+	if w := l.Holder.Waiter; w != nil && w.Demand.Selector != nil && !dp.Waiters.heldBack(w) {
 		group.Reason = inspect.GroupSelector
 		group.Selector = w.Demand.Selector.Text()
 	}

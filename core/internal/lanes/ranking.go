@@ -170,7 +170,7 @@ func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	s.poller = nil
 	// A poll could not take c while the queue is at a limit.
 	if s.Subscriber.Priority < 0 && !dp.limited() && dp.lanes.Leases.InFlight < MaxInFlight {
-		s.poller = firstActive(&dp.Waiters.Plain)
+		s.poller = dp.Waiters.firstPoller()
 	}
 	if s.poller != nil {
 		return true

@@ -61,7 +61,7 @@ func (dp *Dispatcher) wakeReader(l *Lane) {
 		return
 	}
 	r.markUnread(l)
-	if w := r.waiter; w != nil && w.Parked && w.List != &dp.Waiters.Standby {
+	if w := r.waiter; w != nil && w.Parked && !dp.Waiters.heldBack(w) {
 		dp.Waiters.signalOne(w, 1)
 	}
 }

@@ -133,6 +133,7 @@ const (
 	NoCredit  // the receiver has no room for the message; only package core reports this
 	NoLease   // likewise, for the message's lease
 	Yield     // another subscriber has precedence; see Dispatcher.Standby
+	OverRate  // the delivery rate holds the message back; see Dispatcher.AwaitRate
 	foundHeld // the lane has ready messages, but none for this search
 )
 

@@ -100,6 +100,7 @@ func Explain(q *Queue) []Finding {
 	}
 	x.eachShard(x.failures)
 	if waiting {
+		x.deliveryRate()
 		x.memoryWaits()
 		x.fullConsumers(func(s Subscription) bool { return s.AtLimit || s.Stalled })
 		from := len(x.findings)
@@ -117,6 +118,7 @@ func Explain(q *Queue) []Finding {
 	x.eachShard(x.refusals)
 	x.growth()
 	x.conclude()
+	x.eachShard(x.skippedSettings)
 	return x.findings
 }
 
@@ -401,7 +403,7 @@ func (x *explainer) groups(s *Shard) {
 				"%s behind message %v, which was released with a delay and is retried %s.",
 				group, g.Message, x.until(h.Until))
 		case inspect.GroupConsumer:
-			if !x.Config.Paused() {
+			if !x.Config.Paused() && !x.rateLimited() {
 				x.add("group_assigned", "The group continues when that consumer acknowledges messages or disconnects.",
 					x.command("consumers"),
 					"%s for the consumer on %v, to which the group is assigned.", group, h.Receiver)
@@ -524,6 +526,13 @@ func (x *explainer) conclude() {
 				"Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
 		}
 	})
+}
+
+// skippedSettings names the settings of policies that the queue cannot have.
+func (x *explainer) skippedSettings(s *Shard) {
+	for _, text := range s.SkippedSettings {
+		x.add("setting_skipped", "", "", "%s", text)
+	}
 }
 
 // stoppedRules adds a finding for each forwarding or dead-letter rule that has stopped because the user who set it lost access.

@@ -54,6 +54,15 @@ func TestFindings(t *testing.T) {
 		{"ok", "10/s published but only 1/s acknowledged in the last 8s", func(q *Queue, s *Shard) {
 			q.Ready, s.AckedAt, s.PolledAt, s.Flow = 1350, now, now, inspect.Flow{Seconds: 8, Published: 10, Acknowledged: 1}
 		}},
+		{"delivery_rate", "2/m. At that rate, it takes about 4m30s", func(q *Queue, s *Shard) {
+			q.Config.DeliveryRate, s.RateLimitedAt, s.Groups = "2/m", now, []inspect.Group{{Reason: inspect.GroupConsumer}}
+			subscribe(q, idle)
+		}},
+		{"ok", "consumers that are taking them", func(q *Queue, _ *Shard) { q.Config.DeliveryRate = "2/m"; subscribe(q, idle) }},
+		{"stalled", "", func(q *Queue, s *Shard) {
+			q.Config.DeliveryRate, s.RateLimitedAt, s.PolledAt, s.Stalled = "2/m", now, now, true
+		}},
+		{"ok setting_skipped", "does not apply", func(q *Queue, s *Shard) { q.Ready, s.SkippedSettings = 0, []string{"It does not apply."} }},
 		{"stalled", "9 messages waiting", func(_ *Queue, s *Shard) { s.PolledAt, s.Stalled = now, true }},
 		{"link", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link", Consumer: true}} }},
 		{"link no_consumer", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link"}} }},

@@ -99,6 +99,22 @@ func failureCounts(f inspect.Failed) string {
 		strings.Join(parts, ", "), f.Acknowledged, seconds(f.Seconds))
 }
 
+// rateLimited reports whether the delivery rate is what keeps the consumers from working faster.
+func (x *explainer) rateLimited() bool {
+	return x.Config.DeliveryRate != "" &&
+		slices.ContainsFunc(x.Shards, func(s Shard) bool { return x.Now-s.RateLimitedAt < recent && !s.Stalled })
+}
+
+func (x *explainer) deliveryRate() {
+	if !x.rateLimited() {
+		return
+	}
+	waiting := x.Ready + x.Blocked
+	x.add("delivery_rate", "To deliver faster, raise or remove the rate.", x.command("show"),
+		"The setting delivery_rate limits deliveries to %s. At that rate, it takes about %s to drain the backlog of %s.",
+		x.Config.DeliveryRate, seconds(math.Ceil(float64(waiting)*x.Config.DeliveryInterval().Seconds())), messages(waiting))
+}
+
 // growth reports a growing backlog. That finding comes first, unless an earlier one gives a cause.
 func (x *explainer) growth() {
 	p := inspect.Progress{Flow: x.Flow(), Waiting: x.Ready + x.Blocked, InFlight: x.InFlight}

@@ -29,7 +29,7 @@ func (s Settings) MarshalJSON() ([]byte, error) {
 		switch f.Kind {
 		case "duration", "size":
 			value = f.Format(value)
-		case "integer":
+		case "integer", "string":
 			if f.Unlimited && reflect.ValueOf(value).IsZero() {
 				value = f.Format(value)
 			}
@@ -170,7 +170,9 @@ func decodeValue(f configs.Field, raw jsontext.Value) (any, error) {
 	case "map":
 		return decodeAs[map[string]string](raw, "an object with string values")
 	case "string":
-		return decodeAs[string](raw, "a string")
+		if !f.Unlimited {
+			return decodeAs[string](raw, "a string")
+		}
 	case "shards":
 		return decodeShards(raw)
 	}

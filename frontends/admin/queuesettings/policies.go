@@ -120,7 +120,7 @@ func (p *policy) checkScope() error {
 			if p.Overflow == "close" && !p.appliesTo("topics", "non-durable", "temporary") {
 				return errors.New("overflow: close applies only to non-durable subscriptions and temporary queues")
 			}
-		case "priority", "delay", "delivery_records", "dead_letter":
+		case "priority", "delay", "delivery_records", "dead_letter", "delivery_rate":
 			if !p.appliesTo("queues", "standard", "auto-created", "topics", "durable") {
 				return fmt.Errorf("%s applies only to queues and durable subscriptions", key)
 			}

@@ -28,6 +28,7 @@ func TestEverySettingIsMapped(t *testing.T) {
 			want[f.Key] = f.OneOf[len(f.OneOf)-1]
 		}
 	}
+	want["delivery_rate"] = "50/s"
 	want["fifo"] = false // a priority queue cannot also be FIFO
 	c, err := want.NewConfig("q", nil)
 	if err != nil {

@@ -203,7 +203,8 @@ components:
             no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer,
             consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory,
             in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch,
-            more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as
+            more_groups, delivery_rate, setting_skipped,
+            backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as
             bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.'}
         text: {description: What the broker has found. The wording may change.}
         advice: {description: What to do.}
