@@ -316,7 +316,11 @@ func (pg *Pager) fetchDue() error {
 		lane.Unread = true
 		pg.Dispatch.Selectors.onDue()
 	}
-	lane.Next = clock.Earliest(lane.Next, ahead)
+	// A message behind an uncommitted one cannot be read yet, so a timer for it would fire again and again. The commit
+	// causes another read.
+	if !slices.ContainsFunc(lane.pending, func(p pendingDue) bool { return p.due <= ahead }) {
+		lane.Next = clock.Earliest(lane.Next, ahead)
+	}
 	pg.Lanes.Timer.ArmLocked()
 	return nil
 }
