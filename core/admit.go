@@ -21,6 +21,7 @@ const (
 	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
 	fromDeadLetter
+	fromSchedule // a schedule that replaces its predecessor
 )
 
 // limits is a set of the limits that a queue puts on new messages.
@@ -57,6 +58,7 @@ func (a *admission) exemptions() limits {
 		fromBroadcast: limitLength | limitShares,
 		// A refused dead letter would be delivered again and again, and block its FIFO group.
 		fromDeadLetter: limitSize | limitLength,
+		fromSchedule:   limitLength | limitShares,
 	}[a.from]
 	if a.samePayer {
 		exempt |= limitShares

@@ -205,7 +205,7 @@ func (r *rewind) message(ref Ref, rec []byte) bool {
 			r.err = err
 		}
 		if err == nil && !received { // a receipt names the due time
-			next.Place.N = uint64(r.deadline(int64(ref.Place.N)))
+			next.Place.N = uint64(r.dueAfterRewind(rec, int64(ref.Place.N)))
 		}
 	}
 	// A message must not be overwritten, because its deletion removes only one version.

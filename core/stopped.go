@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -188,18 +189,21 @@ func describeRule(rec *record.Queue, to settings.Destination) string {
 	return fmt.Sprintf("the %s from queue %.200q to %s %.200q", rule, rec.Name, kind, cmp.Or(to.Filter, to.Queue))
 }
 
-// visitDelayed adds an entry for each user who would lose a delayed topic message. A disabled user loses none.
+// visitDelayed adds an entry for each user who would lose a delayed topic message or the runs of a schedule. A disabled
+// user loses none.
 func (s *stoppedScan) visitDelayed(ctx context.Context) error {
 	e := s.engine
 	ofRemovedUser := make(map[string]bool) // by queue
 	for user, removed := range s.change.Removed {
 		if removed {
 			ofRemovedUser[userQueueName(scheduleQueue, user)] = true
+			ofRemovedUser[userQueueName(repeatQueue, user)] = true
 		}
 	}
 	var queues []string
-	err := e.store.Names(scheduleQueue, "", func(name string, _ QID) bool {
-		if ofRemovedUser[name] || s.change.ACL != e.users.ACL() {
+	err := e.store.Names(settings.ScheduledPrefix, "", func(name string, _ QID) bool {
+		ofScheduler := strings.HasPrefix(name, scheduleQueue) || isRepeatQueue(name)
+		if ofScheduler && (ofRemovedUser[name] || s.change.ACL != e.users.ACL()) {
 			queues = append(queues, name)
 		}
 		return true
@@ -216,7 +220,7 @@ func (s *stoppedScan) visitDelayed(ctx context.Context) error {
 	return nil
 }
 
-// visitScheduleQueue reads one user's delayed topic messages, up to the first one that the change would discard.
+// visitScheduleQueue reads one user's delayed topic messages or schedules, up to the first one that the change would stop.
 func (s *stoppedScan) visitScheduleQueue(ctx context.Context, name string) (err error) {
 	for page := (SearchPage{More: true}); page.More; {
 		page, err = s.engine.search(ctx, name, SearchOptions{After: page.Next, Limit: scheduleBatch, Browse: true})
@@ -224,6 +228,10 @@ func (s *stoppedScan) visitScheduleQueue(ctx context.Context, name string) (err 
 			return err
 		}
 		for i := range page.Messages {
+			if stored, _, ok := decodeSchedule(&page.Messages[i].Stored); ok && s.stopsSchedule(&stored) {
+				s.found.Add(fmt.Sprintf("schedules in queue %.200q (user %.100q)", name, stored.by.Name))
+				return nil
+			}
 			p := s.engine.schedule.decode(&page.Messages[i].Stored)
 			if p == nil || p.by.principal.Broker || checkDue(p) != nil {
 				continue
@@ -349,4 +357,12 @@ func (c *stoppedCache) renew() error {
 	c.version = version
 	c.expires = time.Now().Add(max(stoppedMinAge, stoppedAgeFactor*time.Since(start)))
 	return nil
+}
+
+// stopsSchedule reports whether the change takes away the permission that a schedule's runs need.
+func (s *stoppedScan) stopsSchedule(stored *storedSchedule) bool {
+	if stored.by == nil || stored.checkRun(s.engine.actAs(*stored.by)) != nil {
+		return false
+	}
+	return stored.checkRun(s.engine.actAfter(*stored.by, s.change)) != nil
 }

@@ -47,21 +47,26 @@ func (e *Engine) Webhooks(user string) (found inspect.Stopped, _ error) {
 }
 
 // RetireUser keeps a later user with the same name from restarting what a removed user has set up. It deletes the user's
-// webhooks, and gives the other subscriptions, the bindings and the rules a user without permissions. It leaves sessions and
-// delayed messages, whose permissions are checked at delivery. Call it on the home shard.
+// webhooks and schedules, and gives the other subscriptions, the bindings and the rules a user without permissions. It leaves
+// sessions and delayed messages, whose permissions are checked at delivery. Call it on the home shard.
 func (e *Engine) RetireUser(ctx context.Context, user string) error {
 	defer e.ReauthorizeStored() // renews the list of what is stopped
-	return e.replaceUsers(ctx, func(u access.User) access.User {
+	err := e.replaceUsers(ctx, func(u access.User) access.User {
 		if u.Name == user {
 			return u.Retire()
 		}
 		return u
 	})
+	return errors.Join(err, e.actAs(access.User{Name: user}).RemoveSchedules(ctx))
 }
 
 // ActsFor reports whether [Engine.RetireUser] would change anything.
 func (e *Engine) ActsFor(ctx context.Context, user string) (found bool, _ error) {
-	err := e.replaceUsers(ctx, func(u access.User) access.User {
+	schedules, err := e.actAs(access.User{Name: user}).Schedules(ctx)
+	if err != nil || len(schedules) > 0 {
+		return err == nil, err
+	}
+	err = e.replaceUsers(ctx, func(u access.User) access.User {
 		found = found || u.Name == user
 		return u
 	})
