@@ -49,6 +49,9 @@ func resourceInURL(r *http.Request) string {
 // calls it when that name is not part of the URL's path.
 func auditResource(r *http.Request, name string) { callerOf(r).resource = name }
 
+// auditHistory records that the request concerns the history of its queue.
+func auditHistory(r *http.Request) { callerOf(r).resource += " (history)" }
+
 func (c *caller) entry(kind audit.Kind, action, reason string) audit.Entry {
 	return audit.Entry{
 		Kind: kind, Protocol: protocol, User: c.principal.Name, Remote: c.remote,

@@ -49,11 +49,12 @@ func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 			Group:         adminapi.RawText(p.Group),
 			DedupID:       adminapi.RawText(p.DedupID),
 			ContentType:   adminapi.RawText(p.ContentType),
-			EnqueuedAt:    fromMillis(p.EnqueuedAt),
 			ExpiresAt:     fromMillis(p.ExpiresAt),
 			DeadLetter:    apiDeadLetter(&p.DeadLetter),
 			PriorReceives: p.PriorReceives,
-			State:         string(p.Status.State),
+		}
+		if m.Finished, m.EnqueuedAt = apiFinished(&p.Stored); m.Finished == nil {
+			m.State = string(p.Status.State)
 		}
 		m.Body, m.BodyBase64 = compactText(p.Body)
 		for x := range p.Attributes {
@@ -225,6 +226,8 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 		return out, err
 	case m == nil:
 		return invalid("unexpected JSON null")
+	case m.Finished != nil && m.Finished.ContentDropped:
+		return invalid("the history did not keep the content of this message; skip the line")
 	}
 
 	common := adminapi.NewMessage{

@@ -158,8 +158,10 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 }
 
 // oldestSeconds returns the age of a queue's oldest message, or 0 if the queue is empty.
-func oldestSeconds(e *core.Engine, queue string) float64 {
-	at := e.OldestAt(queue)
+func oldestSeconds(e *core.Engine, queue string) float64 { return ageSeconds(e, e.OldestAt(queue)) }
+
+// ageSeconds returns the time since at, which is in Unix milliseconds. It returns 0 if at is 0.
+func ageSeconds(e *core.Engine, at int64) float64 {
 	if at == 0 {
 		return 0
 	}

@@ -304,6 +304,10 @@ var actionNames = []string{"delete", "extend", "release", "reject", "dead_letter
 // peekedMessage converts a message that a search has found to its API form.
 func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
 	m := displayedMessage(&p.Stored, p.State)
+	if m.Finished, m.EnqueuedAt = apiFinished(&p.Stored); m.Finished != nil {
+		m.Receives = m.Finished.Attempts
+		return m // an entry of a history has no delivery state
+	}
 	if p.Receipt != (core.Receipt{}) {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
@@ -412,6 +416,22 @@ func apiMessage(m *core.Stored, st core.MessageState) adminapi.Message {
 		return true
 	})
 	return out
+}
+
+// apiFinished returns how a message left its queue, or nil unless m is an entry of a history. It also returns when the
+// message was enqueued there.
+func apiFinished(m *core.Stored) (_ *adminapi.Finished, enqueuedAt time.Time) {
+	f, ok := m.Finished()
+	if !ok {
+		return nil, fromMillis(m.EnqueuedAt)
+	}
+	return &adminapi.Finished{
+		At:             fromMillis(m.EnqueuedAt),
+		Outcome:        string(f.Outcome),
+		Attempts:       f.Attempts,
+		By:             f.By,
+		ContentDropped: f.ContentDropped,
+	}, fromMillis(f.SentAt)
 }
 
 // apiDeadLetter returns nil if the message was never dead-lettered.

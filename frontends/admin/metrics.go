@@ -130,6 +130,7 @@ type queueCollector struct {
 
 	messages, bytes, oldest, waiters, consumers, paused, deadLetter, total, stored, refused *prometheus.Desc
 	timeOffset, grace                                                                       *prometheus.Desc
+	historyBytes, historyOldest, historySkipped                                             *prometheus.Desc
 	perQueue, nodeWide                                                                      []counterMetric
 }
 
@@ -162,6 +163,11 @@ func newQueueCollector(s *Server) *queueCollector {
 		paused:    desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
 		deadLetter: desc("broker_queue_is_dead_letter",
 			"1 if another queue uses this queue as its dead-letter queue, or the broker created it as one.", "queue"),
+		historyBytes: desc("broker_queue_history_bytes", "Bytes in the history of a queue.", "queue"),
+		historyOldest: desc("broker_queue_history_oldest_seconds",
+			"Age of the oldest entry in the history of a queue; 0 if it is empty.", "queue"),
+		historySkipped: desc("broker_history_skipped_total",
+			"Finished messages that got no entry in their queue's history, as on a full disk."),
 		stored: desc("broker_messages_stored", "Messages in all stored queues."),
 		timeOffset: desc("broker_time_offset_seconds",
 			"How far the broker's time is ahead of the wall clock; 0 within a second."),
@@ -213,6 +219,7 @@ func newQueueCollector(s *Server) *queueCollector {
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.paused, c.deadLetter, c.total, c.stored, c.refused,
+		c.historyBytes, c.historyOldest, c.historySkipped,
 	} {
 		ch <- d
 	}
@@ -249,6 +256,8 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	} {
 		ch <- prometheus.MustNewConstMetric(c.refused, prometheus.CounterValue, float64(v), reason)
 	}
+	skipped := a.engine.SkippedHistoryEntries()
+	ch <- prometheus.MustNewConstMetric(c.historySkipped, prometheus.CounterValue, float64(skipped))
 	top, all, err := a.exported.update(ctx, a.engine, c.limit)
 	if err != nil {
 		c.log.Warn("listing queues for metrics failed", "error", err)
@@ -294,6 +303,10 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.consumers, float64(report.Consumers))
 	gauge(c.paused, float64(min(described.Config.PausedAt, 1)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
+	if h := report.History; hasHistory(&described.Config, h) {
+		gauge(c.historyBytes, float64(h.Bytes))
+		gauge(c.historyOldest, ageSeconds(a.engine, h.OldestAt))
+	}
 	if used, err := a.engine.Catalog().IsDeadLetterQueue(name); err != nil {
 		c.log.Debug("reading dead-letter sources for metrics failed", "queue", name, "error", err)
 	} else if used || described.Config.ForDeadLetters || isFallbackQueue(name) {

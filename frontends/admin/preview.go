@@ -70,7 +70,9 @@ func (a *backend) previewPatch(
 	resharded := q.Config.DropsOldest() && !cfg.Shards.Equal(q.Config.Shards)
 	// Only the home shard has the internal queues.
 	elsewhere := errors.Is(err, core.ErrNoQueue)
-	harmless := own.Setting == "" && !resharded
+	// Only the home shard has the histories.
+	historyElsewhere := cfg.History != q.Config.History && a.engine.Shard() != core.HomeShard
+	harmless := own.Setting == "" && !resharded && !historyElsewhere
 	decided := err != nil || harmless
 	if decided && !elsewhere {
 		return own, nil, false, err
@@ -157,6 +159,7 @@ func (a *backend) previewOverflow(r *http.Request, req adminapi.TaskRequest) (ad
 
 	ctx := r.Context()
 	move := moveOptions(&req, r.PathValue("queue"))
+	move = move.WithDefaults()
 	toSources := move.Destination == "" // each message returns to the queue that dead-lettered it
 	source, err := a.describeQueue(ctx, move.Source)
 	destinations := []string{move.Destination}
@@ -165,6 +168,11 @@ func (a *backend) previewOverflow(r *http.Request, req adminapi.TaskRequest) (ad
 	}
 	if err != nil || move.Delete {
 		return adminapi.DiscardEstimate{}, err
+	}
+	if move.History {
+		auditHistory(r)
+		h := a.engine.History(move.Source)
+		source.Stats = adminapi.Stats{Messages: h.Entries, Ready: h.Entries, Bytes: h.Bytes}
 	}
 
 	var losses []inspect.Loss
@@ -200,7 +208,7 @@ func (a *backend) previewOverflow(r *http.Request, req adminapi.TaskRequest) (ad
 			part.Limit = cmp.Or(move.Limit, int64(len(move.Filter.IDs)))
 		}
 		if !part.Filter.IsZero() {
-			moved, err = a.previewTask(ctx, &part, true)
+			moved, err = a.previewTask(ctx, part, true)
 			if err != nil {
 				return adminapi.DiscardEstimate{}, err
 			}

@@ -185,6 +185,12 @@ func (a *backend) deleteQueue(r *http.Request) (adminapi.None, error) {
 }
 
 func (a *backend) purgeQueue(r *http.Request) (adminapi.None, error) {
+	switch history, err := queryHistory(r); {
+	case err != nil:
+		return nil, err
+	case history:
+		return nil, a.clientFor(r).PurgeHistory(r.Context(), r.PathValue("queue"))
+	}
 	return nil, a.clientFor(r).Purge(r.Context(), r.PathValue("queue"))
 }
 
@@ -263,6 +269,9 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 		out.Consumers = sum.Consumers
 		out.Polling = sum.Polling
 		out.Stats = apiStats(sum)
+		if h := sum.History; hasHistory(&q.Config, h) {
+			out.History = &adminapi.HistoryStats{Entries: h.Entries, Bytes: h.Bytes, Oldest: fromMillis(h.OldestAt)}
+		}
 		out.Internal = a.client.ReservedQueue(name)
 
 		// A partition has no counts if its shard is suspended or did not respond.
@@ -295,6 +304,11 @@ func (a *backend) describeQueue(ctx context.Context, name string) (adminapi.Queu
 	q := queues[0]
 	q.Warning = strings.Join(queuesettings.SpellingHints("queue "+name, name, q.Effective.Queue()), "; ")
 	return q, nil
+}
+
+// hasHistory reports whether a queue keeps a history, or still has entries from when it did.
+func hasHistory(c *settings.QueueConfig, h core.HistoryStats) bool {
+	return c.History > 0 || h.Entries > 0
 }
 
 func apiStats(r core.QueueReport) adminapi.Stats {

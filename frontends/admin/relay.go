@@ -81,6 +81,20 @@ func (s *Server) atHome(h http.Handler) http.Handler {
 	})
 }
 
+// atHomeIf returns a wrapper that applies atHome to the requests that have the query parameter.
+func (s *Server) atHomeIf(parameter string) func(http.Handler) http.Handler {
+	return func(h http.Handler) http.Handler {
+		home := s.atHome(h)
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Has(parameter) {
+				home.ServeHTTP(w, r)
+			} else {
+				h.ServeHTTP(w, r)
+			}
+		})
+	}
+}
+
 // relayedIdentity returns the value of relayedHeader for c's requests.
 func (c *caller) relayedIdentity() string {
 	client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}

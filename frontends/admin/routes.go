@@ -115,6 +115,7 @@ func (s *Server) apiRoutes() []route {
 // to the primary.
 func (s *Server) engineRoutes() []route {
 	atHome := around(s.api, s.atHome)
+	historyAtHome := around(s.api, s.atHomeIf("history"))
 	return []route{
 		noBody(s.api, adminapi.GetOverview, (*backend).overview),
 		noBody(s.api, adminapi.GetHistory, (*backend).nodeHistory),
@@ -137,25 +138,26 @@ func (s *Server) engineRoutes() []route {
 		withRawBody(s.api, adminapi.UpdateQueue, maxSettingsBytes, (*backend).patchQueue),
 		noBody(atHome, adminapi.DeleteQueue, (*backend).deleteQueue),
 		withRawBody(s.api, adminapi.PreviewQueueUpdate, maxSettingsBytes, (*backend).previewSettings),
-		noBody(s.api, adminapi.PurgeQueue, (*backend).purgeQueue),
+		noBody(historyAtHome, adminapi.PurgeQueue, (*backend).purgeQueue),
 		noBody(s.api, adminapi.PauseQueue, pauseQueue(true)),
 		noBody(s.api, adminapi.ResumeQueue, pauseQueue(false)),
 		noBody(s.api, adminapi.ExplainQueue, s.explainQueue),
-		noBody(s.api, adminapi.PeekMessages, (*backend).peek),
+		noBody(historyAtHome, adminapi.PeekMessages, (*backend).peek),
 		withBody(s.api, adminapi.SendMessages, s.publishBytes(), (*backend).publish),
-		noBody(s.api, adminapi.ExportMessages, (*backend).exportMessages),
+		noBody(historyAtHome, adminapi.ExportMessages, (*backend).exportMessages),
 		withRawBody(s.api, adminapi.ImportMessages, s.publishBytes(), s.importMessages),
 		noBody(s.api, adminapi.ListFailures, s.listFailures),
 		withRawBody(s.api, adminapi.ReceiveMessages, maxSettingsBytes, (*backend).receive),
 		withBody(s.api, adminapi.SettleMessages, maxSettingsBytes, (*backend).settle),
 		noBody(s.api, adminapi.ListTasks, (*backend).listTasks),
-		withRawBody(s.api, adminapi.StartTask, maxSettingsBytes, (*backend).startTask),
-		withBody(s.api, adminapi.PreviewTask, maxSettingsBytes, (*backend).previewOverflow),
+		// Tasks run on shard 0. If it has an older version, its API refuses the options that a shard link would drop.
+		withRawBody(atHome, adminapi.StartTask, maxSettingsBytes, (*backend).startTask),
+		withBody(atHome, adminapi.PreviewTask, maxSettingsBytes, (*backend).previewOverflow),
 		noBody(s.api, adminapi.CancelTask, (*backend).cancelTask),
 		noBody(s.api, adminapi.ListBindings, (*backend).listBindings),
 		withBody(s.api, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
 		noBody(s.api, adminapi.DeleteBinding, (*backend).unbind),
-		withBody(around(s.api, s.atHomeIfRouting), adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
+		withBody(around(s.api, s.atHomeIf("routing")), adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
 		noBody(s.api, adminapi.ListRetainedMessages, (*backend).listRetained),
 		noBody(atHome, adminapi.DeleteRetainedMessages, (*backend).deleteRetained),
 		newRoute(adminapi.WatchTopics, streaming(s.atHome(http.HandlerFunc(s.watchTopics)))),

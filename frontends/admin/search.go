@@ -11,6 +11,19 @@ import (
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
+// queryHistory reports whether a request concerns the history of its queue. It refuses an empty value, as from an unset
+// shell variable, with which a purge would delete the queue's messages.
+func queryHistory(r *http.Request) (bool, error) {
+	if query := r.URL.Query(); query.Has("history") && query.Get("history") == "" {
+		return false, fmt.Errorf("%w: history needs the value true or false", errBadRequest)
+	}
+	history, err := queryFlag(r, "history")
+	if history {
+		auditHistory(r)
+	}
+	return history, err
+}
+
 // search runs the step of a search that a request's query parameters describe. It also returns its nextCursor.
 func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core.SearchPage, next string, err error) {
 	var o core.SearchOptions
@@ -18,6 +31,9 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 		return page, "", err
 	}
 	if o.Reverse, err = queryFlag(r, "reverse"); err != nil {
+		return page, "", err
+	}
+	if o.History, err = queryHistory(r); err != nil {
 		return page, "", err
 	}
 	if cursor := r.URL.Query().Get("after"); o.Reverse {

@@ -36,7 +36,7 @@ func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (a
 	switch {
 	case req.Rate < 0 || req.Rate > core.MaxMoveRate:
 		err = fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
-	case req.Destination == "" && !req.Delete && req.Filter == nil:
+	case req.Destination == "" && !req.Delete && !req.History && req.Filter == nil:
 		err = a.checkDeadLetters(r, o.Source)
 	}
 	if err = cmp.Or(err, checkSelection(b, &req)); err != nil {
@@ -51,7 +51,7 @@ func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (a
 		return adminapi.Task{}, err
 	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
-		if preview, err := a.previewTask(r.Context(), &o, req.DryRun); err != nil || req.DryRun {
+		if preview, err := a.previewTask(r.Context(), o.WithDefaults(), req.DryRun); err != nil || req.DryRun {
 			callerOf(r).alternative = preview
 			return adminapi.Task{}, err
 		}
@@ -71,6 +71,7 @@ func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
 		SkipUnroutable: true,
 		Limit:          req.Count,
 		Delete:         req.Delete,
+		History:        req.History,
 	}
 	if req.Filter != nil {
 		o.Filter = req.Filter.Core()
@@ -107,6 +108,9 @@ func checkSelection(body []byte, req *adminapi.TaskRequest) error {
 // auditTask describes the request for the audit log.
 func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 	c := callerOf(r)
+	if req.History {
+		auditHistory(r)
+	}
 	if req.DryRun {
 		// The number of matches reveals what the messages contain, as a search does.
 		c.action = "task.preview"
@@ -129,9 +133,9 @@ func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 // previewTask counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
 // Unless countAll is set, it stops once it has found every ID.
 func (a *backend) previewTask(
-	ctx context.Context, o *core.MoveOptions, countAll bool,
+	ctx context.Context, o core.MoveOptions, countAll bool,
 ) (preview adminapi.TaskPreview, _ error) {
-	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
+	search := core.SearchOptions{Filter: o.Filter, History: o.History, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
 	if o.Filter.IsZero() {
 		q, err := a.client.Queue(ctx, o.Source)
 		if err != nil {
@@ -171,8 +175,12 @@ func (a *backend) previewTask(
 		more = page.More
 	}
 	if len(missing) > 0 {
+		where := o.Source
+		if o.History {
+			where = "the history of " + o.Source
+		}
 		return preview, fmt.Errorf("%w: nothing was changed, because no message in %s matches the ID %s",
-			core.ErrNoMessage, o.Source, strings.Join(slices.Sorted(maps.Keys(missing)), ", "))
+			core.ErrNoMessage, where, strings.Join(slices.Sorted(maps.Keys(missing)), ", "))
 	}
 	return preview, nil
 }
@@ -230,6 +238,8 @@ func taskProgress(t *core.MoveTask) adminapi.TaskProgress {
 	switch {
 	case t.Delete:
 		return adminapi.TaskProgress{Action: "delete", Deleted: t.Moved}
+	case t.History:
+		return adminapi.TaskProgress{Action: "replay", Moved: t.Moved}
 	case t.Destination == "":
 		return adminapi.TaskProgress{Action: "redrive", Moved: t.Moved}
 	}
@@ -241,6 +251,7 @@ func apiTask(t *core.MoveTask) adminapi.Task {
 		TaskProgress: taskProgress(t),
 		ID:           strconv.FormatUint(uint64(t.ID), 16),
 		Source:       t.Source,
+		History:      t.History,
 		Destination:  t.Destination,
 		Filtered:     !t.Filter.IsZero(),
 		Rate:         t.Rate,

@@ -223,15 +223,3 @@ func addRouting(ctx context.Context, t *tap.Tap, results []adminapi.TopicPublish
 		}
 	}
 }
-
-// atHomeIfRouting is like atHome for a publish that asks for its routing, which only the home shard knows.
-func (s *Server) atHomeIfRouting(h http.Handler) http.Handler {
-	home := s.atHome(h)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Has("routing") {
-			home.ServeHTTP(w, r)
-		} else {
-			h.ServeHTTP(w, r)
-		}
-	})
-}

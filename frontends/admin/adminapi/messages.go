@@ -1,6 +1,7 @@
 package adminapi
 
 import (
+	"encoding"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/message"
 )
 
 var PeekMessages = Operation[None, MessageList]{
@@ -26,7 +28,7 @@ var PeekMessages = Operation[None, MessageList]{
 		"priority, delay or shard.",
 	Parameters: []Parameter{
 		queueName, smallPageLimit, pageAfter, listReverse, byID, byText, bySelector, byState, byGroup, byOlderThan,
-		byNewerThan, bySource, byCause,
+		byNewerThan, bySource, byCause, byFrom, byUntil, byOutcome, inHistory,
 	},
 	Result: "A page of messages.",
 	Errors: []int{404},
@@ -53,7 +55,7 @@ var ExportMessages = Operation[None, ExportList]{
 	Description: "Finds messages as peekMessages does, and returns them in the form that importMessages takes.",
 	Parameters: []Parameter{
 		queueName, pageLimit, pageAfter, byID, byText, bySelector, byState, byGroup, byOlderThan, byNewerThan,
-		bySource, byCause,
+		bySource, byCause, byFrom, byUntil, byOutcome, inHistory,
 	},
 	Result: "A page of messages.",
 	Errors: []int{404},
@@ -173,6 +175,7 @@ type Message struct {
 	Receives      uint32      `json:"receives"` // how often the message has been received
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
+	Finished      *Finished   `json:"finished,omitempty"`
 
 	// The entries of a JMS or AMQP map, stream or list, one per line and cut off at 16 KiB.
 	//
@@ -201,6 +204,16 @@ type DeadLetter struct {
 	Source string    `json:"source"` // name of the source queue
 	Reason string    `json:"reason" schema:"enum: [max_receives, expired, rejected]"`
 	At     time.Time `json:"at"`
+}
+
+// Finished says how a message left its queue. Only the entries of a history have it.
+type Finished struct {
+	At       time.Time `json:"at"`
+	Outcome  string    `json:"outcome" schema:"enum: [acknowledged, dead_lettered, expired, discarded]"`
+	Attempts uint32    `json:"attempts"`     // how often the message was delivered
+	By       string    `json:"by,omitempty"` // the consumer, if there was one
+	// The history did not keep the content, so the message cannot be replayed or imported.
+	ContentDropped bool `json:"content_dropped,omitzero"`
 }
 
 // MessageList is a list of messages. The broker shortens the list if the bodies are large.
@@ -288,7 +301,8 @@ type ExportedMessage struct {
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 	PriorReceives uint32      `json:"prior_receives,omitzero"` // receives before the message was dead-lettered
 	// The state at the time of the export. An import ignores it.
-	State string `json:"state,omitempty"`
+	State    string    `json:"state,omitempty"`
+	Finished *Finished `json:"finished,omitempty"`
 }
 
 // ExportedAttribute is a user attribute, or data that a protocol keeps with a message. Set either value or
@@ -362,6 +376,9 @@ type MessageFilter struct {
 	NewerThan Duration `json:"newer_than,omitzero"`
 	Source    string   `json:"source,omitempty"`
 	Cause     string   `json:"cause,omitempty"`
+	From      Time     `json:"from,omitzero"`
+	Until     Time     `json:"until,omitzero"`
+	Outcomes  []string `json:"outcome,omitempty" schema:"enum: [acknowledged, dead_lettered, expired, discarded]"`
 }
 
 // parameters maps the name of each query parameter to its field.
@@ -369,6 +386,7 @@ func (f *MessageFilter) parameters() map[string]any {
 	return map[string]any{
 		"id": &f.IDs, "text": &f.Text, "selector": &f.Selector, "state": &f.States, "group": &f.Group,
 		"older_than": &f.OlderThan, "newer_than": &f.NewerThan, "source": &f.Source, "cause": &f.Cause,
+		"from": &f.From, "until": &f.Until, "outcome": &f.Outcomes,
 	}
 }
 
@@ -390,6 +408,10 @@ func (f *MessageFilter) Query() url.Values {
 			if *v != 0 {
 				query.Set(name, time.Duration(*v).String())
 			}
+		case *Time:
+			if *v != 0 {
+				query.Set(name, time.UnixMilli(int64(*v)).UTC().Format(time.RFC3339Nano))
+			}
 		}
 	}
 	return query
@@ -406,7 +428,7 @@ func ParseFilter(query url.Values) (f MessageFilter, _ error) {
 			*v = query[name]
 		case *string:
 			*v = query.Get(name)
-		case *Duration:
+		case encoding.TextUnmarshaler:
 			if err := v.UnmarshalText([]byte(query.Get(name))); err != nil {
 				return f, fmt.Errorf("%s: %w", name, err)
 			}
@@ -426,6 +448,10 @@ func (f *MessageFilter) Core() inspect.Filter {
 	out := inspect.Filter{
 		IDs: f.IDs, Text: f.Text, Selector: f.Selector, Group: f.Group, Source: f.Source, Cause: f.Cause,
 		MinAge: time.Duration(f.OlderThan), MaxAge: time.Duration(f.NewerThan),
+		From: int64(f.From), Until: int64(f.Until),
+	}
+	for _, o := range f.Outcomes {
+		out.Outcomes = append(out.Outcomes, message.Outcome(o))
 	}
 	for _, s := range f.States {
 		out.States = append(out.States, inspect.State(s))

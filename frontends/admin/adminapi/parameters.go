@@ -101,6 +101,28 @@ var (
 		Description: "The message was enqueued at most this long ago.",
 		Schema:      "pattern: '" + DurationPattern + "'",
 	}
+	byFrom = Parameter{
+		Name:        "from",
+		Description: "The message was enqueued, or in a history finished, at or after this time.",
+		Schema:      "format: date-time",
+	}
+	byUntil = Parameter{
+		Name:        "until",
+		Description: "The message was enqueued, or in a history finished, before this time.",
+		Schema:      "format: date-time",
+	}
+	byOutcome = Parameter{
+		Name:        "outcome",
+		Description: "Any of these outcomes. Requires history.",
+		Repeated:    true,
+		Schema:      "enum: [acknowledged, dead_lettered, expired, discarded]",
+	}
+	inHistory = Parameter{
+		Name:        "history",
+		Description: "Apply the request to the history of the queue, and not to its messages.",
+		Type:        "boolean",
+		Schema:      "default: false",
+	}
 	bySource = Parameter{Name: "source", Description: "The message was dead-lettered from this queue."}
 	byCause  = Parameter{
 		Name: "cause",

@@ -93,7 +93,7 @@ var DeleteQueue = Operation[None, None]{
 	Method: "DELETE", Path: "/api/v1/queues/{queue}",
 	Role: RoleOperator, Action: "queue.delete",
 	ID: "deleteQueue", Tag: "queues",
-	Summary:     "Delete a queue with its messages and bindings",
+	Summary:     "Delete a queue with its messages, history and bindings",
 	Description: "Deleting the internal queue of a persistent session also deletes the session.",
 	Parameters: []Parameter{
 		queueName,
@@ -125,8 +125,8 @@ var PurgeQueue = Operation[None, None]{
 	Method: "POST", Path: "/api/v1/queues/{queue}/purge",
 	Role: RoleOperator, Action: "queue.purge",
 	ID: "purgeQueue", Tag: "queues",
-	Summary:    "Delete all messages in a queue",
-	Parameters: []Parameter{queueName},
+	Summary:    "Delete all messages in a queue, and its history",
+	Parameters: []Parameter{queueName, inHistory},
 	Result:     "The messages were deleted.",
 	Errors:     []int{404},
 }
@@ -197,8 +197,9 @@ type Queue struct {
 	// Number of subscriptions, waiting long polls, and SQS connections that have polled in the last minute.
 	Consumers int `json:"consumers"`
 	// The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
-	Polling bool  `json:"polling,omitzero"`
-	Stats   Stats `json:"stats"`
+	Polling bool          `json:"polling,omitzero"`
+	Stats   Stats         `json:"stats"`
+	History *HistoryStats `json:"history,omitempty"`
 	// Settings holds the values that were set on the queue itself. Writing them back changes nothing.
 	Settings Settings `json:"settings"`
 	// Effective also holds the values of policies and the defaults. It is read-only.
@@ -216,6 +217,13 @@ type Queue struct {
 	DeadLetterSources []string `json:"dead_letter_sources,omitempty"`
 	// The right spelling, if a name in the settings has that of another protocol. Absent in lists.
 	Warning string `json:"warning,omitempty"`
+}
+
+// HistoryStats holds the size of a queue's history. Absent if the queue keeps no history and has no entries left.
+type HistoryStats struct {
+	Entries int64     `json:"entries"`
+	Bytes   int64     `json:"bytes"`
+	Oldest  time.Time `json:"oldest,omitzero"` // when the message of the oldest entry was finished
 }
 
 // Placement holds the shards that hold the messages of a queue. Absent if the queue is only on shard 0.

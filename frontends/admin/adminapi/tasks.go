@@ -26,7 +26,7 @@ var StartTask = Operation[TaskRequest, Task]{
 	Method: "POST", Path: "/api/v1/queues/{queue}/tasks",
 	Role: RoleOperator, Action: "task.start",
 	ID: "startTask", Tag: "tasks",
-	Summary: "Start moving, redriving or deleting messages",
+	Summary: "Start moving, redriving, replaying or deleting messages",
 	Description: "A queue can have one active task that moves and one that deletes. A task fails after 36 hours. " +
 		"If one of the filter's IDs matches no message, the request fails with no_message and changes " +
 		"nothing.",
@@ -83,6 +83,10 @@ type TaskRequest struct {
 	// Delete the messages. Needs a filter and no destination.
 	Delete bool `json:"delete,omitzero"`
 	DryRun bool `json:"dry_run,omitzero"` // only count the messages
+	// Select entries of the queue's history. Needs a filter. Without delete, the task replays them: it sends copies to
+	// the destination, which defaults to the queue itself. Unless the filter has an id or an outcome, a replay takes
+	// only acknowledged messages.
+	History bool `json:"history,omitzero"`
 }
 
 // TaskPreview is the result of a dry run.
@@ -94,8 +98,9 @@ type TaskPreview struct {
 // Task is a background task that moves messages between queues, or deletes them.
 type Task struct {
 	TaskProgress
-	ID     string `json:"id"`
-	Source string `json:"source"`
+	ID      string `json:"id"`
+	Source  string `json:"source"`
+	History bool   `json:"history,omitzero"` // the task selects entries of the source's history
 	// Absent if messages return to their source queues or are deleted.
 	Destination string `json:"destination,omitempty"`
 	// The task has a filter.
@@ -110,8 +115,8 @@ type Task struct {
 	StartedAt time.Time `json:"started_at"`
 	// Ready messages when the task started. With a filter, the matches found so far.
 	Total     int64 `json:"total"`
-	Expired   int64 `json:"expired,omitzero"`    // messages that expired instead of being moved
-	Skipped   int64 `json:"skipped,omitzero"`    // messages that have no source queue to return to
+	Expired   int64 `json:"expired,omitzero"`    // messages that expired, or left the history, before their turn
+	Skipped   int64 `json:"skipped,omitzero"`    // messages without a source queue, or entries without content
 	Examined  int64 `json:"examined,omitzero"`   // messages examined so far
 	ToExamine int64 `json:"to_examine,omitzero"` // messages in the source queue when the task started
 }
@@ -123,7 +128,7 @@ type TaskList struct {
 
 // TaskProgress is the result of canceling a task.
 type TaskProgress struct {
-	Action  string `json:"action" schema:"enum: [move, redrive, delete]"`
-	Moved   int64  `json:"moved"`   // messages moved so far
+	Action  string `json:"action" schema:"enum: [move, redrive, delete, replay]"`
+	Moved   int64  `json:"moved"`   // messages moved or replayed so far
 	Deleted int64  `json:"deleted"` // messages deleted so far
 }

@@ -27,6 +27,23 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	return nil
 }
 
+// Time is a time in Unix milliseconds, written as in RFC 3339. Zero means that no time was given.
+type Time int64
+
+// MarshalText formats t in UTC.
+func (t Time) MarshalText() ([]byte, error) { return time.UnixMilli(int64(t)).UTC().MarshalText() }
+
+// UnmarshalText parses b, and rounds it up to a millisecond. The result is positive, so that a filter never mistakes an
+// early time for an absent one.
+func (t *Time) UnmarshalText(b []byte) error {
+	v, err := time.Parse(time.RFC3339, string(b))
+	if err != nil {
+		return fmt.Errorf("invalid time %.100q (use an RFC 3339 time such as 2027-01-31T12:00:00Z)", b)
+	}
+	*t = Time(max(v.Add(time.Millisecond-1).UnixMilli(), 1))
+	return nil
+}
+
 var (
 	_ encoding.TextMarshaler   = Duration(0)
 	_ encoding.TextUnmarshaler = (*Duration)(nil)

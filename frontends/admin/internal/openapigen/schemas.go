@@ -34,7 +34,7 @@ func schemaName(t reflect.Type) string {
 // customSchema returns the schema of a type that has its own JSON encoding, and nil for other types.
 func customSchema(t reflect.Type) *openapi3.Schema {
 	switch t {
-	case reflect.TypeFor[time.Time]():
+	case reflect.TypeFor[time.Time](), reflect.TypeFor[adminapi.Time]():
 		return openapi3.NewDateTimeSchema()
 	case reflect.TypeFor[jsontext.Value]():
 		return openapi3.NewObjectSchema()
