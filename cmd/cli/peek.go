@@ -31,10 +31,36 @@ func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
 	flags.StringVar(&f.Group, "group", "", "match this message `GROUP`")
 	addDuration(cmd, (*time.Duration)(&f.OlderThan), "older-than", "match messages of at least this age")
 	addDuration(cmd, (*time.Duration)(&f.NewerThan), "newer-than", "match messages of at most this age")
+	flags.Var(filterTime{&f.From}, "from", "match messages sent, or in a history finished, at or after this RFC 3339 `TIME`")
+	flags.Var(filterTime{&f.Until}, "until", "match messages sent, or in a history finished, before this RFC 3339 `TIME`")
 	flags.StringVar(&f.Source, "source", "", "match dead letters from this `QUEUE`")
 	flags.StringVar(&f.Cause, "cause", "",
 		"match dead letters with this `CAUSE`: max_receives, expired, rejected, or part of the consumer's explanation")
 	return f
+}
+
+// filterTime is the flag for a time in a filter.
+type filterTime struct{ *adminapi.Time }
+
+// Set implements pflag.Value.
+func (t filterTime) Set(s string) error { return t.UnmarshalText([]byte(s)) }
+
+// String implements pflag.Value. The flag has no default to show.
+func (filterTime) String() string { return "" }
+
+// Type implements pflag.Value.
+func (filterTime) Type() string { return "time" }
+
+// addOutcome adds the flag that selects the entries of a history by their outcome.
+func addOutcome(cmd *cobra.Command, f *adminapi.MessageFilter) {
+	cmd.Flags().StringSliceVar(&f.Outcomes, "outcome", nil,
+		"in a history, match this `OUTCOME`: acknowledged, dead_lettered, expired or discarded (repeatable)")
+}
+
+// addHistory adds the flags that apply a command to a queue's history.
+func addHistory(cmd *cobra.Command, history *bool, f *adminapi.MessageFilter) {
+	cmd.Flags().BoolVar(history, "history", false, "use the queue's history instead of its messages")
+	addOutcome(cmd, f)
 }
 
 // search follows the cursor of a search through a queue, and shows its progress on a terminal.
@@ -42,6 +68,7 @@ type search struct {
 	std      streams
 	client   *client
 	filter   *adminapi.MessageFilter
+	history  bool
 	reverse  bool
 	after    string // the cursor
 	maxCount int    // 0 means no limit
@@ -96,8 +123,11 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 			if first { // without the total, the progress is still useful
 				_ = call(ctx, s.client, at(adminapi.GetQueue, queue), nil, &q)
 			}
-			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined",
-				s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
+			total := q.Stats.Messages
+			if s.history && q.History != nil {
+				total = q.History.Entries
+			}
+			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined", s.found, s.examined, max(total, int64(s.examined)))
 			s.progressShown = true
 		}
 	}
@@ -113,6 +143,9 @@ func (s *search) nextQuery() url.Values {
 		query.Set("limit", strconv.Itoa(s.pageSize))
 	}
 	query.Set("after", s.after)
+	if s.history {
+		query.Set("history", "true")
+	}
 	if s.reverse {
 		query.Set("reverse", "true")
 	}
@@ -129,7 +162,11 @@ func (s *search) clearProgress() {
 
 // print runs the search and prints the messages as they arrive. The flag "all" is how to ask for every match.
 func (s *search) print(ctx context.Context, queue string, out *output, all string) error {
-	header := messageColumns()
+	columns := messageColumns()
+	if s.history {
+		columns = historyColumns()
+	}
+	printed := false
 	err := s.run(ctx, queue, func(query url.Values) (step, error) {
 		var page adminapi.MessageList
 		err := call(ctx, s.client, withQuery(at(adminapi.PeekMessages, queue), query), nil, &page)
@@ -151,8 +188,11 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 		if len(page.Messages) == 0 && !s.filter.IsZero() {
 			return got, nil // a filtered search prints the header with its first match
 		}
-		t := pageTable(header, page.Messages)
-		header = nil
+		t := pageTable(columns, page.Messages)
+		if printed {
+			t.header = nil
+		}
+		printed = true
 		return got, t.write(out.w)
 	})
 	if err == nil && s.after != "" {
@@ -161,19 +201,19 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 	return err
 }
 
-// pageTable returns the table for one page of messages. The header is nil if an earlier page has printed it.
-func pageTable(header []string, messages []adminapi.Message) table {
-	t := table{header: header}
+// pageTable returns the table for one page of messages.
+func pageTable(columns []string, messages []adminapi.Message) table {
+	t := table{header: columns}
 	for _, m := range messages {
 		t.add(messageRow(m)...)
 	}
 
 	// Pad the cells to the header's widths, so that the columns of all pages line up.
 	for _, row := range t.rows {
-		if len(row) > len(t.header) && t.header != nil {
+		if len(row) > len(t.header) {
 			t.header = append(t.header, "DELIVERY")
 		}
-		for i, title := range messageColumns()[:len(row)-1] {
+		for i, title := range columns[:len(row)-1] {
 			row[i] = fmt.Sprintf("%-*s", len(title), row[i])
 		}
 	}
@@ -185,7 +225,19 @@ func messageColumns() []string {
 	return []string{"ID" + strings.Repeat(" ", 34), "STATE    ", "RECEIVES", "AGE       ", "BODY"}
 }
 
+// historyColumns is like messageColumns for the entries of a history.
+func historyColumns() []string {
+	return []string{"ID" + strings.Repeat(" ", 34), "OUTCOME      ", "ATTEMPTS", "FINISHED            ", "BODY", "BY"}
+}
+
 func messageRow(m adminapi.Message) []string {
+	if f := m.Finished; f != nil {
+		body := oneLine(m)
+		if f.ContentDropped {
+			body = "(not kept)"
+		}
+		return []string{m.ID, f.Outcome, strconv.Itoa(int(f.Attempts)), f.At.Format(time.RFC3339), body, dash(f.By)}
+	}
 	row := []string{m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m)}
 	if note := deliveryNote(m); note != "" {
 		row = append(row, note)
@@ -226,11 +278,13 @@ func newQueueSearchCommand(std streams, c *client) *cobra.Command {
 		Long: "Prints the messages that meet all conditions, as it finds them. TEXT is short for --text.\n" +
 			"Press Ctrl-C to stop. Expired messages match only --state expired.",
 		Example: "  broker queue search dead order-4711\n" +
-			"  broker queue search orders --state in_flight --older-than 1h",
+			"  broker queue search orders --state in_flight --older-than 1h\n" +
+			"  broker queue search orders order-4711 --history",
 		Args: cobra.RangeArgs(1, 2),
 	}
 	out := addOutput(cmd, std.out, "table")
 	s := addSearch(cmd, std, c)
+	addHistory(cmd, &s.history, s.filter)
 	cmd.Flags().BoolVar(&s.reverse, "reverse", false, "show the newest message first")
 	cmd.Flags().IntVar(&s.maxCount, "count", 0, "stop after this many matches (default: no limit)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {

@@ -47,6 +47,7 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueRemoveMessageCommand(std, c),
 		newQueueRedriveCommand(std, c),
 		newQueueMoveCommand(std, c),
+		newQueueReplayCommand(std, c),
 	)
 	return cmd
 }
@@ -176,6 +177,10 @@ func showQueue(std streams, out *output, q adminapi.Queue) error {
 	t.add("bytes", atLeast(q.Stats.Partial, bytesText(q.Stats.Bytes)))
 	t.add("oldest", age(q.Stats.Oldest))
 	t.add("kept for", retentionText(q))
+	if h := q.History; h != nil {
+		t.add("in the history",
+			fmt.Sprintf("%s, %s, oldest %s", messagesText(h.Entries, false), bytesText(h.Bytes), age(h.Oldest)))
+	}
 	t.add("traffic", "since the last restart or failover:")
 	addCounts("published", fmt.Sprint(q.Stats.Published))
 	addCounts("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
@@ -304,10 +309,12 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 		return call(cmd.Context(), c, at(adminapi.DeleteQueue, name), nil, nil)
 	}
 	announce := announceBacklog(std, c)
-	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announce, remove)
+	const short = "Delete queues with their messages and history"
+	cmd := newDestructiveCommand(std, "rm NAME...", short, "delete", announce, remove)
 	cmd.Long = "--if-empty needs no confirmation. " +
 		"It keeps each queue that has a message, even one that is in flight or\n" +
-		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
+		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0.\n" +
+		"A queue that has only a history counts as empty, and loses it."
 	ifEmpty := cmd.Flags().Bool("if-empty", false, "delete a queue only if it has no messages")
 	removeAll := cmd.RunE
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
@@ -327,8 +334,20 @@ func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 	purge := func(cmd *cobra.Command, name string) error {
 		return call(cmd.Context(), c, at(adminapi.PurgeQueue, name), nil, nil)
 	}
-	announce := announceBacklog(std, c)
-	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announce, purge)
+	purgeHistory := func(cmd *cobra.Command, name string) error {
+		return call(cmd.Context(), c, with(at(adminapi.PurgeQueue, name), "history", "true"), nil, nil)
+	}
+	const short = "Delete all messages in queues, and their history"
+	cmd := newDestructiveCommand(std, "purge NAME...", short, "empty", announceBacklog(std, c), purge)
+	history := cmd.Flags().Bool("history", false, "delete only the history, and keep the messages")
+	purgeAll := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *history {
+			return destructiveAction(std, "empty the history of", announceHistory(std, c), purgeHistory)(cmd, args)
+		}
+		return purgeAll(cmd, args)
+	}
+	return cmd
 }
 
 // newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.
@@ -336,11 +355,18 @@ func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 func newDestructiveCommand(
 	std streams, use, short, verb string, announce, do func(*cobra.Command, string) error,
 ) *cobra.Command {
-	var yes bool
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.MinimumNArgs(1)}
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if !yes {
+	cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
+	cmd.RunE = destructiveAction(std, verb, announce, do)
+	return cmd
+}
+
+// destructiveAction returns the action of a command from newDestructiveCommand.
+func destructiveAction(
+	std streams, verb string, announce, do func(*cobra.Command, string) error,
+) func(*cobra.Command, []string) error {
+	return action(func(cmd *cobra.Command, args []string) error {
+		if yes, _ := cmd.Flags().GetBool("yes"); !yes {
 			for i := 0; announce != nil && i < len(args); i++ {
 				if err := announce(cmd, args[i]); err != nil {
 					return err
@@ -357,7 +383,6 @@ func newDestructiveCommand(
 		}
 		return nil
 	})
-	return cmd
 }
 
 func confirm(std streams, what string) error {

@@ -21,7 +21,7 @@ const (
 	taskReportInterval = 10 * time.Second       // between progress reports
 )
 
-// taskStarter starts the tasks of the "redrive", "move" and "rm-message" commands.
+// taskStarter starts the tasks of the "redrive", "move", "replay" and "rm-message" commands.
 type taskStarter struct {
 	c      *client
 	out    *output
@@ -57,6 +57,7 @@ func (m *taskStarter) checkFlags(cmd *cobra.Command) error {
 		"newer-than": f.NewerThan == 0,
 		"source":     f.Source == "",
 		"cause":      f.Cause == "",
+		"outcome":    len(f.Outcomes) == 0,
 		"count":      m.req.Count == 0,
 		"to":         m.req.Destination == "",
 	} {
@@ -95,7 +96,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			printEscaped(m.std.out, "would %s\n", what)
 			return nil
 		case preview.Matched == 0 && !preview.Partial:
-			return failf(exitNotFound, "no message in %s matches", source)
+			return failf(exitNotFound, "no message in %s matches", m.sourceText(source))
 		}
 
 		if err := confirm(m.std, what); err != nil {
@@ -153,12 +154,24 @@ func (m *taskStarter) await(ctx context.Context, source string, task adminapi.Ta
 	return task, nil
 }
 
+// sourceText names the queue or the history from which the task takes messages.
+func (m *taskStarter) sourceText(source string) string {
+	if m.req.History {
+		return historyText(source)
+	}
+	return source
+}
+
+func historyText(queue string) string { return "the history of " + queue }
+
 // describe says what the task would do.
 func (m *taskStarter) describe(source string, preview adminapi.TaskPreview) string {
 	n := messagesText(preview.Matched, preview.Partial)
 	switch {
 	case m.req.Delete:
-		return fmt.Sprintf("delete %s from %s", n, source)
+		return fmt.Sprintf("delete %s from %s", n, m.sourceText(source))
+	case m.req.History:
+		return fmt.Sprintf("replay %s from %s to %s", n, historyText(source), cmp.Or(m.req.Destination, source))
 	case m.req.Destination == "":
 		return fmt.Sprintf("redrive %s from %s", n, source)
 	}
@@ -169,18 +182,22 @@ func (m *taskStarter) describe(source string, preview adminapi.TaskPreview) stri
 func (m *taskStarter) outcome(task adminapi.Task) error {
 	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. " +
 		"Use --to to choose a queue"
+	source := m.sourceText(task.Source)
 	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
 	switch {
 	case task.State == "failed":
 		return failf(exitError, "the task failed: %s; the remaining messages are still in %s",
-			task.Failure, task.Source)
+			task.Failure, source)
 	case task.State != "completed":
+	case task.Action == "replay" && task.Skipped+task.Expired > 0:
+		return failf(exitError, "messages not replayed: %d had no content in the history, and %d left it before their turn",
+			task.Skipped, task.Expired)
 	case task.Skipped > 0 && task.Filtered:
 		return failf(exitError, skipped, task.Skipped)
 	case task.Skipped > 0:
 		printEscaped(m.std.err, skipped+"\n", task.Skipped)
 	case taken(task) < min(ids, cmp.Or(m.req.Count, ids)):
-		return failf(exitNotFound, "only %d of the %d messages were still in %s", taken(task), ids, task.Source)
+		return failf(exitNotFound, "only %d of the %d messages were still in %s", taken(task), ids, source)
 	}
 	return nil
 }
@@ -216,12 +233,16 @@ func showTasks(out *output, tasks ...adminapi.Task) error {
 		if m.Failure != "" {
 			state += ": " + m.Failure
 		}
+		source := m.Source
+		if m.History {
+			source += " (history)"
+		}
 		done := fmt.Sprint(taken(m))
 		if !m.Filtered || m.State == "completed" { // with a filter, the total is known only at the end
 			done += fmt.Sprint("/", m.Total)
 		}
 		ids = append(ids, m.ID)
-		t.add(m.ID, m.Action, m.Source, to, state, done, rate, age(m.StartedAt)+" ago")
+		t.add(m.ID, m.Action, source, to, state, done, rate, age(m.StartedAt)+" ago")
 	}
 	return out.show(tasks, t, ids...)
 }
@@ -263,6 +284,30 @@ func newQueueMoveCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
+func newQueueReplayCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "replay NAME",
+		Short: "Send finished messages again, from a queue's history",
+		Long: "Sends copies of the messages that match a filter, in the order in which they were first sent.\n" +
+			"The copies have new IDs and no TTL, and the history keeps its entries.\n" +
+			"Without --outcome or --id, only acknowledged messages match.",
+		Example: "  broker queue replay orders --from 2027-01-31T12:00:00Z --until 2027-01-31T13:00:00Z",
+		Args:    cobra.ExactArgs(1),
+	}
+	m := addTaskStarter(cmd, std, c)
+	addOutcome(cmd, m.filter)
+	cmd.Flags().StringVar(&m.req.Destination, "to", "", "`QUEUE` to send the copies to (default: NAME)")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		m.req.History = true
+		if m.filter.IsZero() {
+			return failf(exitUsage, "give a filter, such as --from and --until; %s shows the messages",
+				printable.Hint("broker", "queue", "search", "--history", "--", args[0]))
+		}
+		return m.run(cmd, args[0])
+	})
+	return cmd
+}
+
 func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rm-message NAME [ID...]",
@@ -272,12 +317,16 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 	}
 	m := addTaskStarter(cmd, std, c)
+	addHistory(cmd, &m.req.History, m.filter)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		m.req.Delete = true
 		m.filter.IDs = append(m.filter.IDs, args[1:]...)
 		if m.filter.IsZero() {
-			return failf(exitUsage, "give message IDs or a filter, such as --text; %s shows the messages",
-				printable.Hint("broker", "queue", "peek", "--", args[0]))
+			hint := printable.Hint("broker", "queue", "peek", "--", args[0])
+			if m.req.History {
+				hint = printable.Hint("broker", "queue", "search", "--history", "--", args[0])
+			}
+			return failf(exitUsage, "give message IDs or a filter, such as --text; %s shows the messages", hint)
 		}
 		return m.run(cmd, args[0])
 	})
@@ -288,7 +337,7 @@ func newTaskCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "task",
 		Short: "List and cancel the tasks that move or delete messages",
-		Long: "'queue move', 'queue redrive' and 'queue rm-message' start tasks, " +
+		Long: "'queue move', 'queue redrive', 'queue replay' and 'queue rm-message' start tasks,\n" +
 			"and so does SQS's StartMessageMoveTask.",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
@@ -368,9 +417,12 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 		if err := call(cmd.Context(), c, at(at(adminapi.CancelTask, args[0]), id), nil, &res); err != nil {
 			return err
 		}
-		if res.Action == "delete" {
+		switch res.Action {
+		case "delete":
 			printEscaped(std.err, "cancelled; messages already deleted: %d\n", res.Deleted)
-		} else {
+		case "replay":
+			printEscaped(std.err, "cancelled; messages already replayed: %d\n", res.Moved)
+		default:
 			printEscaped(std.err, "cancelled; messages already moved: %d\n", res.Moved)
 		}
 		return nil
