@@ -43,6 +43,7 @@ func TestCommandsRun(t *testing.T) {
 		"docs/build/queues.md":          {"\nhello\n", "\nurgent\nroutine\n"},
 		"docs/build/dead-letters.md":    {"\norders\n"},
 		"docs/operate/messages.md":      {"order-4711", "would move 1 message"},
+		"docs/operate/history.md":       {" acknowledged ", "would replay 2 messages", "\norder-4711\norder-4712\n", "exported 4 of 4"},
 		"docs/operate/clients.md":       nil,
 		"docs/migrate/rabbitmq.md":      {"\nhello\n"},
 	} {

@@ -77,6 +77,7 @@ export const keywords = {
   "docs/operate/cluster.md#slow-nodes": "standby lag",
   "docs/operate/configuration.md#reload-the-configuration": "hot reload, settings without a restart",
   "docs/operate/console.md": "dashboard, admin panel, management",
+  "docs/operate/history.md": "archive, reprocess, rewind, undo, already consumed or acknowledged messages",
   "docs/operate/messages.md": "peek, see the contents of a queue without consuming or deleting",
   "docs/operate/messages.md#check-the-depth-of-a-queue": "count, number of messages waiting",
   "docs/operate/messages.md#delete-retained-messages": "clear",

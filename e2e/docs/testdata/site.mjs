@@ -24,7 +24,7 @@ const answers = [
   ["operate/messages.html#empty-purge-a-queue", /queue purge/, "How do I empty a queue?"],
   ["build/queues.html#message-priorities", /--priority/, "Can I have message priorities?", "Do urgent messages jump the line?"],
   ["operate/messages.html#redrive-dead-letters", /queue redrive/, "move messages back from the DLQ"],
-  ["start/questions.html#can-i-replay-messages-as-in-kafka", /^No/, "Can I replay old messages?"],
+  ["start/questions.html#can-i-replay-messages-as-in-kafka", /^Yes/, "Can I replay old messages?"],
   ["build/queues.html#filter-messages-with-a-selector", /BETWEEN/, "jms selector syntax"],
   ["deploy/docker.html#keep-data-when-the-container-restarts", /volume/, "queues disappear when the container restarts"],
   ["operate/runbook.html#leasemqnoprimary", /cluster status/, "cluster has no leader"],
