@@ -107,14 +107,21 @@ func TestNamedScheduleIsReplacedAndRemoved(t *testing.T) {
 		}
 		n.after(90*time.Minute-time.Millisecond, "q", 0)
 		n.after(time.Millisecond, "q", 1)
-		n.after(2*oneDay, "q", 3)
+		n.after(2*oneDay+time.Second, "q", 3)
+		runs, _, err := n.as("operator").Peek(t.Context(), "q", core.PeekPos{}, 3)
+		n.ok(err)
+		for i, run := range runs {
+			if late := run.EnqueuedAt - first - int64(i)*oneDay.Milliseconds(); late != 0 {
+				t.Errorf("run %d is %d ms late", i, late)
+			}
+		}
 
-		_, err := n.as("ann").PutSchedule(t.Context(), s, core.Message{})
+		_, err = n.as("ann").PutSchedule(t.Context(), s, core.Message{})
 		n.fails(err, core.ErrForbidden)
 		n.fails(n.as("").RemoveSchedule(t.Context(), "nightly"), core.ErrNoSchedule)
 		n.ok(n.as("operator").RemoveSchedule(t.Context(), "nightly"))
 		n.fails(n.as("operator").RemoveSchedule(t.Context(), "nightly"), core.ErrNoSchedule)
-		n.after(2*oneDay, "q", 3)
+		n.after(oneDay, "q", 3)
 	})
 }
 
