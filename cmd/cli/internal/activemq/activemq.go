@@ -129,7 +129,7 @@ func (c *converter) reportDefaults() {
 func (c *converter) scheduler() {
 	if c.broker.flag("schedulerSupport", false) {
 		c.broker.attribute("schedulerSupport").note(notes.NotNeeded,
-			"schedulerSupport of broker: delayed messages always work; cron and more than 10 repeats do not")
+			"schedulerSupport of broker: delays, repeats and cron schedules always work")
 	} else {
 		c.broker.note(notes.Changed,
 			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")
