@@ -67,7 +67,7 @@ func TestRejectedMessages(t *testing.T) {
 		{"q", amqptest.Text(strings.Repeat("x", 2*core.MaxAttributeBytes)), wire.MessageSizeExceeded},
 		{"q", amqptest.Text("", properties(fieldUser, user)), wire.UnauthorizedAccess},
 		{"q", amqptest.Text("", properties(fieldUser, amqptest.Described(1, user))), wire.DecodeError},
-		{"q", amqptest.Text("", annotation("x-opt-delivery-cron", amqptest.String("* * * * *"))), wire.NotImplemented},
+		{"q", amqptest.Text("", annotation("x-opt-delivery-cron", amqptest.String("0 0 30 2 *"))), wire.InvalidField},
 		{"q.fifo", amqptest.Text("no group"), wire.InvalidField},
 		{"", amqptest.Text("no address"), wire.InvalidField},
 		{"/management", amqptest.Text(""), wire.NotImplemented},
@@ -151,4 +151,47 @@ func TestFIFOQueueDeduplicatesByMessageID(t *testing.T) {
 		c.sendOn(link, nil, amqptest.Text("same", properties(fieldID, amqptest.String(id)), property("_AMQ_GROUP_ID", amqptest.String("g"))))
 	}
 	f.wantMessages("q.fifo", 2, 0)
+}
+
+func TestScheduleRunsUntilItIsRemoved(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	engine := f.newEngine()
+	f.serve(engine)
+	c := f.connect()
+	wantSchedules := func(want int) {
+		t.Helper()
+		if all, err := engine.Client(core.Principal{Broker: true, Operator: true}).Schedules(t.Context()); len(all) != want {
+			t.Fatalf("there are %d schedules (%v), want %d", len(all), err, want)
+		}
+	}
+	text := func(section wire.Descriptor, pairs ...string) []byte {
+		var entries []wire.Value
+		for i, s := range pairs {
+			if i%2 == 0 && section == wire.TypeMessageAnnotations {
+				entries = append(entries, wire.Symbol(s))
+			} else {
+				entries = append(entries, amqptest.String(s))
+			}
+		}
+		return amqptest.Text("m", amqptest.Described(section, wire.Map(entries...)))
+	}
+	link := c.attach(amqptest.Sender("q"))
+	coordinator := c.attach(amqptest.Coordinator())
+	for _, fail := range []bool{true, false} {
+		tx := c.declare(coordinator)
+		c.sendOn(link, tx, text(wire.TypeMessageAnnotations, "x-opt-delivery-period", "5", "x-opt-delivery-repeat", "-1"))
+		wantSchedules(0)
+		check(t, c.Discharge(coordinator, tx, fail))
+	}
+	c.sendOn(link, nil, text(wire.TypeMessageAnnotations, "x-opt-delivery-cron", "0 0 1 1 *"))
+	wantSchedules(2)
+
+	runs := c.expect(c.consume("q", 12), strings.Fields(strings.Repeat("m ", 12))...)
+	job := string(runs[11].Section(wire.TypeApplicationProperties).Lookup("scheduledJobId").Content())
+	management := c.attach(amqptest.Sender("topic://ActiveMQ.Scheduler.Management"))
+	c.sendOn(management, nil, text(wire.TypeApplicationProperties, "AMQ_SCHEDULER_ACTION", "REMOVE", "scheduledJobId", job))
+	wantSchedules(1)
+	c.sendOn(management, c.declare(coordinator), text(wire.TypeApplicationProperties, "AMQ_SCHEDULER_ACTION", "REMOVEALL"))
+	wantSchedules(0)
 }

@@ -86,8 +86,9 @@ func TestEveryHeaderTakesEffectOrIsRefused(t *testing.T) {
 		{header: "AMQ_SCHEDULED_DELAY:3600000", refused: "fifo temp-queue", reason: "delay", withheld: true},
 		{header: "AMQ_SCHEDULED_PERIOD:3600000", refused: "fifo temp-queue", reason: "delay", withheld: true},
 		{header: "AMQ_SCHEDULED_REPEAT:2"}, // as in ActiveMQ, it needs a delay or a period
-		{header: "AMQ_SCHEDULED_REPEAT:11", refused: queues + topics + temporary, reason: "repeat"},
-		{header: "AMQ_SCHEDULED_REPEAT:-1", refused: queues + topics + temporary, reason: "repeat"},
+		{header: "AMQ_SCHEDULED_REPEAT:-1"},
+		{header: "AMQ_SCHEDULED_CRON:0 0 1 1 *", refused: temporary, reason: "cron", withheld: true},
+		{header: "AMQ_SCHEDULER_ACTION:REMOVEALL", refused: queues + topics + temporary, reason: "Scheduler.Management"},
 		{header: "_AMQ_LVQ_NAME:k", refused: queues + topics + temporary, reason: "last-value"},
 		{header: "expires:1", withheld: true},
 		{header: "priority:9", check: func(m *wire.Message) bool { return m.Priority == 9 }},

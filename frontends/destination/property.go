@@ -133,10 +133,8 @@ func ApplyProperty(out *core.Message, repeat *Repeat, name string, value any, no
 		return false, nil
 	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
 		return false, SetDelay(out, name, value, name != "AMQ_SCHEDULED_DELAY", now)
-	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
+	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON", "AMQ_SCHEDULER_ACTION":
 		return false, repeat.Set(name, value)
-	case "AMQ_SCHEDULER_ACTION":
-		return false, fmt.Errorf("%s is %w: clients cannot manage scheduled messages", name, ErrUnsupported)
 	case "_AMQ_LVQ_NAME":
 		return false, fmt.Errorf("%s is %w: there are no last-value queues; use ActiveMQ.Retain with a topic",
 			name, ErrUnsupported)

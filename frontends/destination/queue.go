@@ -85,8 +85,10 @@ func (c *Conn) AuthorizeSend(t Target) error {
 // queue, so its kind is not known before.
 func (c *Conn) CheckSend(o *Outgoing) error {
 	m := &o.Message
-	if o.Repeat.ignored {
-		c.conn.WarnIgnoredOption("AMQ_SCHEDULED_REPEAT without a delay or period")
+	if o.Repeat != (Repeat{}) {
+		if err := c.checkRepeat(o); err != nil {
+			return err
+		}
 	}
 	for _, t := range o.Targets {
 		switch {

@@ -1,34 +1,53 @@
 package destination
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
-// maxRepeats is low because every repetition is stored as a separate message.
-const maxRepeats = 10
+const (
+	// maxCopies limits the repeats that are stored together with the message where no schedule can serve them.
+	maxCopies = 10
+	// managementTopic is the topic ActiveMQ.Scheduler.Management, which takes requests to remove schedules.
+	managementTopic = "ActiveMQ/Scheduler/Management"
+)
 
-// Repeat is a sender's request to deliver a message several times. The broker publishes the repetitions together with the
-// message, as copies with longer delays. The zero value requests none.
+// Repeat is a sender's request to deliver a message several times, or to remove schedules. The zero value requests nothing.
 type Repeat struct {
-	count     int
+	cron      string
+	count     int64 // negative means forever
 	period    time.Duration
 	hasPeriod bool
 	ignored   bool // the sender gave a count, but neither a delay nor a period
+	remove    bool // the message is a request to remove one schedule
+	removeAll bool
 }
 
-// Set applies AMQ_SCHEDULED_REPEAT, AMQ_SCHEDULED_PERIOD or AMQ_SCHEDULED_CRON, or the AMQP annotation with the same
-// last word. Errors wrap [ErrUnsupported] or [core.ErrInvalidArgument].
+// Set applies AMQ_SCHEDULED_REPEAT, AMQ_SCHEDULED_PERIOD, AMQ_SCHEDULED_CRON or AMQ_SCHEDULER_ACTION, or the AMQP annotation
+// with the same last word. Errors wrap [ErrUnsupported] or [core.ErrInvalidArgument].
 func (r *Repeat) Set(name string, value any) error {
 	n, isInteger := integer(value)
+	text, isText := value.(string)
 	switch word := strings.ToLower(name[strings.LastIndexAny(name, "_-")+1:]); {
-	case value == nil, word == "cron" && value == "":
+	case value == nil:
+	case word == "action":
+		r.remove = text == "REMOVE"
+		r.removeAll = text == "REMOVEALL"
+		if !r.removes() {
+			return fmt.Errorf("%s %.100q is %w: use REMOVE or REMOVEALL", name, text, ErrUnsupported)
+		}
 	case word == "cron":
-		return fmt.Errorf("%s is %w: messages cannot repeat on a cron schedule", name, ErrUnsupported)
+		if !isText || len(text) > core.MaxGroupBytes {
+			return fmt.Errorf("%w: %s must be a string of at most %d bytes", core.ErrInvalidArgument, name, core.MaxGroupBytes)
+		}
+		r.cron = strings.Clone(text) // a transaction outlives the read buffer
 	case word == "period":
 		if !isInteger || n < 0 || Milliseconds(n) > settings.MaxDelay {
 			return fmt.Errorf("%w: %s must be milliseconds, at most a year", core.ErrInvalidArgument, name)
@@ -37,31 +56,121 @@ func (r *Repeat) Set(name string, value any) error {
 		r.hasPeriod = true
 	case !isInteger:
 		return fmt.Errorf("%w: %s must be an integer", core.ErrInvalidArgument, name)
-	case n < 0 || n > maxRepeats: // a negative number means forever
-		return fmt.Errorf("%s=%d is %w: a message can repeat 0 to %d times", name, n, ErrUnsupported, maxRepeats)
 	default:
-		r.count = int(n)
+		r.count = n
 	}
 	return nil
 }
 
-// Period returns the time between two deliveries.
-func (r *Repeat) Period() time.Duration { return r.period }
+// Postpones reports whether deliveries wait for a period or a cron schedule.
+func (r *Repeat) Postpones() bool { return r.period > 0 || r.cron != "" }
+
+func (r *Repeat) removes() bool { return r.remove || r.removeAll }
+
+// needsSchedule reports whether there are too many repetitions to store as copies.
+func (r *Repeat) needsSchedule() bool { return r.cron != "" || r.count < 0 || r.count > maxCopies }
+
+// copies returns how many messages may have to be stored for each destination.
+func (r *Repeat) copies() int {
+	if r.needsSchedule() {
+		return 1
+	}
+	return 1 + int(r.count)
+}
 
 // Start schedules the first delivery of m, whose delay and expiry must already be set. As in ActiveMQ, the period stands
 // in for a delay that is missing or zero, and a message that has neither a delay nor a period does not repeat.
 func (r *Repeat) Start(m *core.Message) error {
 	switch {
+	case r.cron != "":
+		if m.Delay > 0 || r.period > 0 || r.count != 0 {
+			return fmt.Errorf("AMQ_SCHEDULED_CRON together with a delay, a period or repeats is %w", ErrUnsupported)
+		}
 	case m.Delay == 0 && !r.hasPeriod:
-		*r = Repeat{ignored: r.count > 0}
+		r.ignored = r.count != 0
+		r.count = 0
 	case m.Delay <= 0 && r.period > 0:
 		PostponeExpiry(m, r.period)
 		m.Delay = r.period
 	}
-	if m.Delay+time.Duration(r.count)*r.period > settings.MaxDelay {
-		return fmt.Errorf("%w: the last repetition must be due at most a year from now", core.ErrInvalidArgument)
+	return nil
+}
+
+// attribute returns the value of one of the message's attributes, and whether it exists.
+func (o *Outgoing) attribute(name string) (string, bool) {
+	i := slices.IndexFunc(o.Message.Attributes, func(a core.Attribute) bool { return a.Name == name })
+	if i < 0 {
+		return "", false
+	}
+	return string(o.Message.Attributes[i].Value), true
+}
+
+// checkRepeat is the part of CheckSend for a message with a Repeat.
+func (c *Conn) checkRepeat(o *Outgoing) error {
+	r := &o.Repeat
+	jobID, hasJobID := o.attribute(core.ScheduleHeader)
+	_, hasStart := o.attribute("ACTION_START_TIME")
+	_, hasEnd := o.attribute("ACTION_END_TIME")
+	switch {
+	case r.removes() && (len(o.Targets) != 1 || !strings.EqualFold(o.Targets[0].Topic, managementTopic)):
+		return fmt.Errorf("AMQ_SCHEDULER_ACTION is %w here: send it to the topic ActiveMQ.Scheduler.Management", ErrUnsupported)
+	case r.removeAll && (hasStart || hasEnd):
+		return fmt.Errorf("REMOVEALL with ACTION_START_TIME or ACTION_END_TIME is %w", ErrUnsupported)
+	case r.remove && jobID == "":
+		return fmt.Errorf("%w: REMOVE needs the property %s", core.ErrInvalidArgument, core.ScheduleHeader)
+	case r.removes():
+	case r.ignored:
+		c.conn.WarnIgnoredOption("AMQ_SCHEDULED_REPEAT without a delay or period")
+	case hasJobID && (r.cron != "" || r.count != 0): // as in ActiveMQ, forwarding a run starts no other schedule
+		c.conn.WarnIgnoredOption("AMQ_SCHEDULED_REPEAT or AMQ_SCHEDULED_CRON with a scheduledJobId")
+		*r = Repeat{}
+	case r.needsSchedule() && slices.ContainsFunc(o.Targets, func(t Target) bool { return t.Temporary }):
+		return fmt.Errorf("%w: a message to a temporary destination can repeat at most %d times, and not on a cron schedule",
+			ErrUnsupported, maxCopies)
 	}
 	return nil
+}
+
+// removeSchedules carries out a request to remove schedules of the connection's user. As in ActiveMQ, it needs the
+// permission to write to the management topic, an unknown job ID is no error, and a transaction does not postpone it.
+func (c *Conn) removeSchedules(o *Outgoing) error {
+	if err := c.AuthorizeSend(o.Targets[0]); err != nil {
+		return err
+	}
+	if o.Repeat.removeAll {
+		return c.client.RemoveSchedules(c.conn.Context())
+	}
+	jobID, _ := o.attribute(core.ScheduleHeader)
+	if err := c.client.RemoveSchedule(c.conn.Context(), jobID); !errors.Is(err, core.ErrNoSchedule) {
+		return err
+	}
+	return nil
+}
+
+// stageSchedule adds the schedule for one destination to a transaction, and reports whether it did. Otherwise the caller
+// must publish the few repetitions as copies. That serves a period of 0, temporary destinations, other shards, and a cluster
+// that is being upgraded.
+func (c *Conn) stageSchedule(tx *core.Tx, o *Outgoing, t Target, job core.MessageID) (bool, error) {
+	r := &o.Repeat
+	if !r.needsSchedule() && (r.period == 0 || t.Temporary) {
+		return false, nil
+	}
+	p := c.topicPublish(t, o, o.Message)
+	s := core.Schedule{
+		Name: string(job.AppendJMS(nil)), Queue: t.Queue, Topic: t.Topic, Cron: r.cron, Repeats: r.count,
+		Retain: p.Retain, Unreliable: p.Unreliable, From: p.From,
+	}
+	if r.cron == "" {
+		s.Period = max(r.period, time.Millisecond)
+	}
+	err := tx.AddSchedule(s, p.Messages[0])
+	if !r.needsSchedule() && errmatch.Any(err, core.ErrCrossShard, core.ErrUpgradePending) {
+		return false, nil
+	}
+	if errors.Is(err, core.ErrUpgradePending) {
+		return true, fmt.Errorf("schedules are %w yet: %w", ErrUnsupported, err)
+	}
+	return true, err
 }
 
 // repetition returns the nth repetition of m, counting from 1. It has IDs of its own, so that neither a JMS client nor a

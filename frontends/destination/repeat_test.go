@@ -1,6 +1,7 @@
 package destination_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 
 	gostomp "github.com/go-stomp/stomp/v3"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -33,7 +35,7 @@ func TestRepetitionsReachEveryKindOfDestination(t *testing.T) {
 				} else {
 					err = s.stomp(0, "").Send(stompName(to), "", []byte("m"), append(stompHeaders(headers), gostomp.SendOpt.Receipt)...)
 				}
-				if period != "0" && (kind == "fifo" || kind == "temp-queue") {
+				if period != "0" && kind == "temp-queue" {
 					if !strings.Contains(reasonOf(err), "delay") {
 						t.Fatalf("got %q, want a refusal of the delay", reasonOf(err))
 					}
@@ -76,7 +78,7 @@ func TestRepetitionExpiresLater(t *testing.T) {
 	}
 }
 
-func TestRepetitionsAreStoredTogetherOrNotAtAll(t *testing.T) {
+func TestRepetitionsWithoutAScheduleAreStoredTogetherOrNotAtAll(t *testing.T) {
 	s := newShards(t, 2)
 	s.declare("remote", 1)
 	s.declare("spread", 0, 1)
@@ -92,8 +94,8 @@ func TestRepetitionsAreStoredTogetherOrNotAtAll(t *testing.T) {
 	}{
 		{queue: "remote", period: day, stored: 11},
 		{queue: "spread", period: day, stored: 11},
-		{queue: "small", period: day, refusal: "full"},
-		{queue: "small", period: 40 * day, refusal: "a year"},
+		{queue: "small", refusal: "full"},
+		{queue: "small", period: 40 * day}, // a schedule
 	} {
 		err := c.Request(c.message(openwiretest.Queue(test.queue), "m", "AMQ_SCHEDULED_REPEAT:10", fmt.Sprint("AMQ_SCHEDULED_PERIOD:", test.period)))
 		if test.refusal == "" {
@@ -105,5 +107,85 @@ func TestRepetitionsAreStoredTogetherOrNotAtAll(t *testing.T) {
 		if err != nil || stats.Messages != test.stored {
 			t.Errorf("%s holds %d messages (%v), want %d", test.queue, stats.Messages, err, test.stored)
 		}
+	}
+}
+
+func (s *shards) wantSchedules(want int) {
+	s.t.Helper()
+	operator := s.Shard(0).Engine.Client(core.Principal{Broker: true, Operator: true})
+	if all, err := operator.Schedules(s.t.Context()); len(all) != want || err != nil {
+		s.t.Fatalf("there are %d schedules (%v), want %d", len(all), err, want)
+	}
+}
+
+func TestScheduleRunsUntilItsJobIsRemoved(t *testing.T) {
+	s := newShards(t, 2)
+	c := s.jms(0, wire.ConnectionInfo{FaultTolerant: true}) // its sends pass through the router
+	q, management := openwiretest.Queue("q"), openwiretest.Topic("ActiveMQ.Scheduler.Management")
+	c.consume(q, "")
+	must(t, c.Request(c.message(openwiretest.Queue("q,other"), "m", "AMQ_SCHEDULED_REPEAT:-1", "AMQ_SCHEDULED_PERIOD:5")))
+	must(t, c.Request(c.message(q, "m", "AMQ_SCHEDULED_CRON:0 0 1 1 *", "AMQ_SCHEDULED_DELAY:0", "AMQ_SCHEDULED_REPEAT:0")))
+	jobs := map[any]bool{}
+	for range 12 {
+		properties, err := wire.DecodeMap(c.expect("m").Message.Properties)
+		must(t, err)
+		for _, p := range properties {
+			if p.Name == "scheduledJobId" {
+				jobs[p.Value] = true
+			}
+		}
+	}
+	if len(jobs) != 1 {
+		t.Fatalf("the job IDs are %v, want one", jobs)
+	}
+	must(t, c.Request(c.message(q, "forwarded", "AMQ_SCHEDULED_CRON:0 0 1 1 *", "scheduledJobId:1")))
+	s.wantSchedules(3)
+	for job := range jobs {
+		for range 2 {
+			must(t, c.Request(c.message(management, "", "AMQ_SCHEDULER_ACTION:REMOVE", fmt.Sprint("scheduledJobId:", job))))
+			s.wantSchedules(1)
+		}
+	}
+	must(t, c.Request(c.message(management, "", "AMQ_SCHEDULER_ACTION:REMOVEALL")))
+	s.wantSchedules(0)
+}
+
+func TestTransactionStoresASchedule(t *testing.T) {
+	s := newShards(t, 1)
+	conn, c := s.stomp(0, ""), s.jms(0, wire.ConnectionInfo{})
+	const cron = "AMQ_SCHEDULED_CRON:0 0 1 1 *"
+	for _, commit := range []bool{false, true} {
+		tx := conn.Begin()
+		must(t, tx.Send("/queue/a", "", nil, append(stompHeaders([]string{cron}), gostomp.SendOpt.Receipt)...))
+		m := c.message(openwiretest.Queue("b"), "m", cron)
+		m.TransactionID = wire.TransactionID{ConnectionID: c.Producer.ConnectionID, Value: 1}
+		must(t, c.Request(&wire.TransactionInfo{TransactionID: m.TransactionID, Operation: wire.TxBegin}))
+		must(t, c.Request(m))
+		s.wantSchedules(0)
+		end, op := tx.AbortWithReceipt, wire.TxRollback
+		if commit {
+			end, op = tx.CommitWithReceipt, wire.TxCommitOnePhase
+		}
+		must(t, end())
+		must(t, c.Request(&wire.TransactionInfo{TransactionID: m.TransactionID, Operation: op}))
+	}
+	s.wantSchedules(2)
+
+	// As in ActiveMQ, a removal does not wait for the commit.
+	headers := append(stompHeaders([]string{"AMQ_SCHEDULER_ACTION:REMOVEALL"}), gostomp.SendOpt.Receipt)
+	must(t, conn.Begin().Send("/topic/ActiveMQ.Scheduler.Management", "", nil, headers...))
+	s.wantSchedules(0)
+}
+
+func TestFewRepetitionsWorkWhereSchedulesDoNot(t *testing.T) {
+	upgrading := func(o *core.Options) { o.CheckUpgraded = func() error { return errors.New("a node is old") } }
+	s := newShards(t, 2, upgrading)
+	for shard, refusal := range []string{"a node is old", "shard 0"} {
+		c, q := s.jms(shard, wire.ConnectionInfo{}), openwiretest.Queue(fmt.Sprint("q", shard))
+		c.consume(q, "")
+		wantText(t, c.Request(c.message(q, "m", "AMQ_SCHEDULED_REPEAT:11", "AMQ_SCHEDULED_PERIOD:5")), refusal)
+		must(t, c.Request(c.message(q, "m", "AMQ_SCHEDULED_REPEAT:1", "AMQ_SCHEDULED_PERIOD:5")))
+		c.expect("m")
+		c.expect("m")
 	}
 }

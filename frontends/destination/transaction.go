@@ -106,16 +106,21 @@ func (t *Tx) CountAcks(n int) error { return t.grow(n, 0, n*txAckBytes) }
 
 // Send adds a message, or returns [ErrLimit]. The message must not point into a buffer that is reused. The size covers all
 // its copies. The encoded size counts as memory too, because the message may hold both its original and its converted form.
+//
+// A request to remove schedules takes effect at once, and can return the errors of the core.
 func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
 	return t.SendFrom(t.conn, o, size, encodedSize)
 }
 
 // SendFrom is like Send for any of the transaction's connections.
 func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
+	if o.Repeat.removes() {
+		return from.removeSchedules(&o)
+	}
 	attributes := cap(o.Message.Attributes)
 	for _, target := range o.Targets {
 		if target.Attribute != nil { // the commit makes a separate list for this target
-			attributes += (1 + o.Repeat.count) * (1 + len(o.Message.Attributes))
+			attributes += o.Repeat.copies() * (1 + len(o.Message.Attributes))
 		}
 	}
 	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +

@@ -28,8 +28,6 @@ func (c *conn) checkSendHeader(h *frame.Header, d *destination) *fault {
 		if h.Value != c.sender {
 			return fail("Access refused", "'%s' is '%.100s', but the user is '%.100s'.", h.Name, h.Value, c.sender)
 		}
-	case "AMQ_SCHEDULER_ACTION":
-		return unsupportedHeader(h.Name, "scheduled messages cannot be managed over STOMP")
 	case "persistent":
 		return parseBool(new(bool), h.Name, h.Value)
 	case "_AMQ_LVQ_NAME":

@@ -25,7 +25,9 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 		// Each input describes one frame as "COMMAND destination header:value ...".
 		for _, c := range []struct{ input, reason string }{
 			{"SEND q a:" + strings.Repeat("x", 1024), "size limit"},
-			{"SEND q AMQ_SCHEDULED_PERIOD:5 AMQ_SCHEDULED_REPEAT:11", "0 to 10 times"},
+			{"SEND /temp-queue/t AMQ_SCHEDULED_PERIOD:0 AMQ_SCHEDULED_REPEAT:11", "at most 10 times"},
+			{"SEND q AMQ_SCHEDULED_CRON:daily", `cron expression "daily"`},
+			{"SEND q AMQ_SCHEDULED_CRON:daily AMQ_SCHEDULED_DELAY:5", "together with a delay"},
 			{"SEND q transformation:jms-map-json", "never converted"},
 			{"SEND q destination-type:MULTICAST", "must be ANYCAST"},
 			{"SEND q retain:remove", "only topics"},
@@ -46,7 +48,10 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			{"SEND new x-delivery-limit:3", "x-dead-letter-exchange"},
 			{"SEND /temp-queue/t x-delay:5", "cannot be delayed"},
 			{"SEND /topic/t x-message-ttl:5", "use 'expiration'"},
-			{"SEND /topic/t AMQ_SCHEDULER_ACTION:BROWSE", "cannot be managed"},
+			{"SEND /topic/t AMQ_SCHEDULER_ACTION:BROWSE", "use REMOVE or REMOVEALL"},
+			{"SEND /topic/t AMQ_SCHEDULER_ACTION:REMOVEALL", "ActiveMQ.Scheduler.Management"},
+			{"SEND /topic/ActiveMQ.Scheduler.Management AMQ_SCHEDULER_ACTION:REMOVE", "scheduledJobId"},
+			{"SEND /topic/ActiveMQ.Scheduler.Management AMQ_SCHEDULER_ACTION:REMOVEALL ACTION_END_TIME:1", "ACTION_END_TIME"},
 			{"SEND /queue/temp/a", "starts with temp/, which is reserved"},
 			{"SEND " + strings.Repeat("q", 300), "must have 1-256 bytes"},
 			{"SEND /topic/$SYS.a", "system topic"},
@@ -142,6 +147,22 @@ func TestOversizedTransactionNamesTheSetting(t *testing.T) {
 		}
 		if !strings.Contains(got, "Transaction too large") || !strings.Contains(got, "max_message_size") {
 			t.Errorf("got %q, want an ERROR that names max_message_size", got)
+		}
+	})
+}
+
+func TestCronRunsHaveTheWholeTimeToLive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+		defer w.stop()
+		input := "CONNECT\n\n^@SUBSCRIBE\ndestination:q\n\n^@SEND\ndestination:q\nexpires:946684803000\n" +
+			"AMQ_SCHEDULED_CRON:CRON_TZ=Asia/Kolkata 0 * * * *"
+		w.run(t, &datadriven.TestData{Cmd: "a", Input: input})
+		got := w.run(t, &datadriven.TestData{Cmd: "advance", CmdArgs: []datadriven.CmdArg{{Key: "2h"}}})
+		for _, want := range []string{"expires:946686603000", "expires:946690203000", "scheduledJobId:ID"} {
+			if !strings.Contains(got, want) || strings.Count(got, "MESSAGE") != 2 {
+				t.Errorf("got %q, want two messages, and %s", got, want)
+			}
 		}
 	})
 }

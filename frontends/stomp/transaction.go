@@ -105,8 +105,11 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o dest.Outgoing, label stri
 	}
 	o.Message, size = cloneMessage(o.Message)
 	o.Targets = slices.Clone(o.Targets)
-	if err := tx.Send(o, o.TotalBytes(size), headerBytes); err != nil {
+	switch err := tx.Send(o, o.TotalBytes(size), headerBytes); {
+	case errors.Is(err, dest.ErrLimit):
 		return txLimitFault(err)
+	case err != nil:
+		return coreFault(err, label)
 	}
 	c.sendReceipt(f)
 	return nil

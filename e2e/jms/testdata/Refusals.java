@@ -88,7 +88,7 @@ public class Refusals extends Suite {
 
     public void repeatingSchedule() throws Exception {
         Session session = session();
-        refused(session, "AMQ_SCHEDULED", () -> send(session, queue, text(session, "x", "AMQ_SCHEDULED_CRON", "* * * * *")));
+        refused(session, "AMQ_SCHEDULED", () -> send(session, queue, text(session, "x", "AMQ_SCHEDULED_CRON", "* * * * *", "AMQ_SCHEDULED_REPEAT", 9)));
     }
 
     /** The broker's configuration limits this queue to one message. */

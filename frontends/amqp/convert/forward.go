@@ -70,7 +70,8 @@ func (h *Hop) replaces(annotation string) bool {
 		return false
 	}
 	switch annotation {
-	case "x-opt-delivery-delay", "x-opt-delivery-time", "x-opt-delivery-repeat", "x-opt-delivery-period":
+	case "x-opt-delivery-delay", "x-opt-delivery-time", "x-opt-delivery-repeat", "x-opt-delivery-period",
+		"x-opt-delivery-cron":
 		return true
 	case "x-cc": // RabbitMQ would also route the message to these queues or topics
 		return h.Peer == RabbitMQ

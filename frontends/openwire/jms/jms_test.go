@@ -117,8 +117,8 @@ func TestInvalidMessagesAreRefused(t *testing.T) {
 		want error
 	}{
 		"blob":           {wire.Message{Kind: wire.TypeBlobMessage}, destination.ErrUnsupported},
-		"cron":           {wire.Message{Properties: one("AMQ_SCHEDULED_CRON", "* * * * *")}, destination.ErrUnsupported},
-		"repeat":         {wire.Message{Properties: one("AMQ_SCHEDULED_REPEAT", int32(11))}, destination.ErrUnsupported},
+		"cron":           {wire.Message{Properties: one("AMQ_SCHEDULED_CRON", int32(5))}, core.ErrInvalidArgument},
+		"browse":         {wire.Message{Properties: one("AMQ_SCHEDULER_ACTION", "BROWSE")}, destination.ErrUnsupported},
 		"huge delay":     {wire.Message{Properties: one("AMQ_SCHEDULED_DELAY", int64(math.MaxInt64))}, core.ErrInvalidArgument},
 		"bad properties": {wire.Message{Properties: []byte{0, 0, 0, 9}}, core.ErrInvalidArgument},
 		"map bomb":       {wire.Message{Kind: wire.TypeMapMessage, Compressed: true, Content: bomb}, core.ErrTooLarge},
