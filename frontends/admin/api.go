@@ -314,6 +314,7 @@ func errorTable() []errorMapping {
 		{core.ErrForward, http.StatusBadRequest, "no_route"},
 		{core.ErrForbidden, http.StatusForbidden, "forbidden"},
 		{core.ErrNoBinding, http.StatusNotFound, "no_binding"},
+		{core.ErrNoSchedule, http.StatusNotFound, "no_schedule"},
 		{core.ErrNoService, http.StatusNotFound, "no_route"},
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},
 		{core.ErrInvalidConfig, http.StatusBadRequest, "invalid_settings"},

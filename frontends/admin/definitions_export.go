@@ -71,7 +71,8 @@ func (d definitionFiles) export(a *backend, r *http.Request) (adminapi.Definitio
 			return adminapi.DefinitionsFile{}, err
 		}
 	}
-	return f, nil
+	f.Schedules, err = a.exportSchedules(r.Context())
+	return f, err
 }
 
 func (d definitionFiles) exportUsers() (users []adminapi.User) {

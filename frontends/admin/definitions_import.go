@@ -84,6 +84,9 @@ func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, err
 	if err := im.queues.plan(ctx, &im.file); err != nil {
 		return nil, err
 	}
+	if err := im.queues.planSchedules(ctx, im.file.Schedules); err != nil {
+		return nil, err
+	}
 	if err := im.importPlugins(ctx, true); err != nil {
 		return nil, err
 	}
@@ -156,6 +159,9 @@ func (im *definitionsImport) apply(r *http.Request) error {
 		return err
 	}
 	if err := im.importPlugins(r.Context(), false); err != nil {
+		return err
+	}
+	if err := im.queues.runAll(r.Context(), im.queues.schedules); err != nil {
 		return err
 	}
 	// This comes last, because an error response would lose the generated passwords.

@@ -22,7 +22,7 @@ import (
 // importWorkers is how many queues or bindings an import changes at once, so that they can share commits.
 const importWorkers = 32
 
-// queueImport imports the queues and bindings of a DefinitionsFile.
+// queueImport imports the queues, bindings and schedules of a DefinitionsFile.
 type queueImport struct {
 	*backend
 	text jsonFile
@@ -38,7 +38,7 @@ type queueImport struct {
 	resharded map[string]bool
 
 	// The steps run in this order. A binding is late if it replaces another, or depends on its queue's new shards.
-	creations, newBindings, updates, lateBindings []*importStep
+	creations, newBindings, updates, lateBindings, schedules []*importStep
 }
 
 // configChange holds a queue's configuration before and after the import. For a new queue, before is the zero value.

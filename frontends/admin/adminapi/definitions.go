@@ -261,7 +261,7 @@ var ExportDefinitions = Operation[None, DefinitionsFile]{
 	Method: "GET", Path: "/api/v1/definitions",
 	Role: RoleAdmin, Action: "definitions.export",
 	ID: "exportDefinitions", Tag: "definitions",
-	Summary: "Export everything but messages and secrets",
+	Summary: "Export everything but secrets and queued messages",
 	Result:  "The definitions.",
 }
 
@@ -508,7 +508,7 @@ type PolicyList struct {
 	Next     string   `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// DefinitionsFile holds everything but messages and secrets.
+// DefinitionsFile holds everything but secrets and queued messages.
 type DefinitionsFile struct {
 	Version  int                 `json:"version" schema:"enum: [1]"`
 	Queues   []QueueDefinition   `json:"queues" schema:"required: false"`
@@ -521,6 +521,8 @@ type DefinitionsFile struct {
 	Permissions []Permission      `json:"permissions" schema:"required: false"`
 	Quotas      []Quota           `json:"quotas" schema:"required: false"`
 	Policies    []Policy          `json:"policies" schema:"required: false"`
+	// The named schedules, with their messages.
+	Schedules []ScheduleDefinition `json:"schedules,omitempty"`
 	// The objects of each plugin, such as the topics of sns.
 	Plugins map[string][]jsontext.Value `json:"plugins,omitempty"`
 }

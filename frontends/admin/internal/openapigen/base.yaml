@@ -28,6 +28,7 @@ tags:
   - {name: messages, description: Messages in queues.}
   - {name: tasks, description: Background tasks that move or delete messages.}
   - {name: topics, description: Topic bindings and retained messages.}
+  - {name: schedules, description: Messages that are sent repeatedly.}
   - {name: clients, description: Client connections and persistent sessions.}
   - {name: definitions, description: "Users, access keys, permissions, quotas and policies, which all nodes share."}
   - {name: login, description: Sessions of the web console.}
@@ -113,7 +114,7 @@ components:
     NotFound:
       description: >-
         A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task,
-        no_move_target, no_backup and no_cluster.
+        no_move_target, no_schedule, no_backup and no_cluster.
       content: *error
     Conflict:
       description: >-

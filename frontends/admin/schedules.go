@@ -1,0 +1,100 @@
+package admin
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+)
+
+// maxSchedules limits a page of schedules.
+const maxSchedules = 1000
+
+func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.ScheduleList, _ error) {
+	p, err := newPager[adminapi.Schedule](r, maxSchedules, "name")
+	if err != nil {
+		return list, err
+	}
+	all, err := a.client.Schedules(r.Context())
+	if err != nil {
+		return list, err
+	}
+	reveal := s.revealContent(r)
+	for _, one := range all {
+		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
+			continue
+		}
+		out := adminapi.Schedule{
+			Name: one.Name, Cron: one.Cron, Zone: one.Zone, Period: adminapi.Duration(one.Period),
+			Queue: one.Queue, Topic: one.Topic, Next: fromMillis(one.Next), User: one.User,
+		}
+		if reveal && !one.ByClient {
+			out.Message = new(apiNewMessage(one.Message))
+		}
+		p.add(listKey{text: one.Name + " " + one.User}, out)
+	}
+	list.Schedules, list.Next = p.page()
+	return list, nil
+}
+
+func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (adminapi.None, error) {
+	s, m, err := a.coreSchedule(adminapi.ScheduleDefinition{Name: r.PathValue("name"), ScheduleRequest: req})
+	if err != nil {
+		return nil, err
+	}
+	_, err = a.clientFor(r).PutSchedule(r.Context(), s, m)
+	return nil, withQueueName(err, s.Queue)
+}
+
+func (a *backend) deleteSchedule(r *http.Request) (adminapi.None, error) {
+	if err := a.client.RemoveSchedule(r.Context(), r.PathValue("name")); err != nil {
+		return nil, fmt.Errorf("%w: %.200s", err, r.PathValue("name"))
+	}
+	return nil, nil
+}
+
+// coreSchedule validates and converts a named schedule. It does not check that the queue exists.
+func (a *backend) coreSchedule(d adminapi.ScheduleDefinition) (s core.Schedule, m core.Message, err error) {
+	switch {
+	case d.Cron == "":
+		return s, m, fmt.Errorf("%w: cron is required", core.ErrInvalidArgument)
+	case d.Message.Delay != nil:
+		return s, m, fmt.Errorf("%w: the message of a schedule cannot have a delay", core.ErrInvalidArgument)
+	case d.Message.DedupID != "":
+		return s, m, fmt.Errorf("%w: omit dedup_id, because each run gets a new one", core.ErrInvalidArgument)
+	case d.Queue != "" && isReserved(a.client, d.Queue):
+		return s, m, fmt.Errorf("%w: a schedule cannot send to the internal queue %.300q",
+			core.ErrInvalidArgument, d.Queue)
+	}
+	s = core.Schedule{Name: d.Name, Cron: d.Cron, Zone: d.Zone, Queue: d.Queue, Topic: d.Topic}
+	if err := core.CheckSchedule(s); err != nil {
+		return s, m, withHint(err, match.TopicHint(d.Topic))
+	}
+	m, err = coreMessage(d.Message)
+	return s, m, err
+}
+
+// apiNewMessage is the inverse of coreMessage for the message of a schedule. It omits the default priority.
+func apiNewMessage(m core.Message) adminapi.NewMessage {
+	out := adminapi.NewMessage{Group: m.Group, ContentType: m.ContentType, TTL: adminapi.Duration(m.TTL)}
+	if level := m.Priority.Level(); level != message.DefaultPriority {
+		out.Priority = new(int(level))
+	}
+	body := m.Body
+	for _, a := range m.Attributes {
+		if a.AppliedEncoding() {
+			body = message.EncodeBody(m.Body, slices.Values(m.Attributes))
+		} else if a.Kind != core.AttributeUser {
+			continue
+		}
+		x := adminapi.Attribute{Name: a.Name, Type: a.Type}
+		x.Value, x.ValueBase64 = compactText(a.Value)
+		out.Attributes = append(out.Attributes, x)
+	}
+	out.Body, out.BodyBase64 = compactText(body)
+	return out
+}
