@@ -36,7 +36,7 @@ func newDefinitionsCommand(std streams, settings *settingFlags) *cobra.Command {
 		Use:   "definitions",
 		Short: "Apply, export and import users, permissions and policies",
 		Long: "An export holds queues, bindings, SNS topics and subscriptions, users, access key IDs, roles,\n" +
-			"permissions, quotas and policies, but no messages or secrets.",
+			"permissions, quotas, policies and named schedules, but no secrets or queued messages.",
 		Example: "  broker definitions apply -c broker.yaml\n  broker definitions export definitions.json\n" +
 			"  broker definitions import definitions.json --dry-run",
 		Args: onlyCommands,

@@ -40,12 +40,12 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings),
 		newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std),
-		newClockCommand(std), newHealthCommand(std, settings))
+		newClockCommand(std))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std),
 		newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
-		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std),
+		newTaskCommand(std), newScheduleCommand(std), newSNSCommand(std), newConnectionCommand(std),
 		newSessionCommand(std), newBridgeCommand(std))
-	group(otherCommands, newVersionCommand(std))
+	group(otherCommands, newHealthCommand(std, settings), newVersionCommand(std))
 	root.SetCompletionCommandGroupID(otherCommands)
 	root.AddCommand(newConnectingTopic())
 	addAliases(root)
@@ -75,6 +75,7 @@ func addAliases(cmd *cobra.Command) {
 		"queue": {"queues"}, "topic": {"topics"}, "connection": {"connections"}, "session": {"sessions"},
 		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"}, "bridge": {"bridges"}, "task": {"tasks"},
 		"policy": {"policies"}, "acl": {"permission", "permissions"}, "key": {"keys"}, "quota": {"quotas"},
+		"schedule": {"schedules"},
 	}
 	for _, sub := range cmd.Commands() {
 		sub.Aliases = append(sub.Aliases, aliases[sub.Name()]...)
