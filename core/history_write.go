@@ -72,34 +72,70 @@ func (q *queue) stageDecisionsLocked(decisions []decision, by *inspect.Client) {
 	if !q.keepsHistoryLocked() {
 		return
 	}
-	for i := range decisions {
-		d := &decisions[i]
-		le := &q.leases.Slab[d.index]
-		outcome := q.outcomeLocked(d)
-		if outcome == "" {
+	for len(decisions) > 0 {
+		if n := q.stageNeighborsLocked(decisions, by); n > 0 {
+			decisions = decisions[n:]
 			continue
 		}
+		d := &decisions[0]
+		decisions = decisions[1:]
 		var rec []byte
 		if d.to != nil {
 			rec = d.rec // otherwise it is only a summary
 		}
-		q.stageEntryLocked(le, rec, outcome, by)
+		if outcome := q.outcomeLocked(d); outcome != "" {
+			q.stageEntryLocked(&q.leases.Slab[d.index], rec, outcome, by)
+		}
 	}
+}
+
+// stageNeighborsLocked stages the first decisions if they acknowledge messages that are stored close together, because one
+// scan costs much less than a lookup for each. It returns how many it has staged.
+func (q *queue) stageNeighborsLocked(decisions []decision, by *inspect.Client) (staged int) {
+	const maxGap = 16 // stepping over more messages costs more than a lookup
+	lease := func(i int) *lanes.Lease { return &q.leases.Slab[decisions[i].index] }
+	first := lease(0)
+	n := 0
+	for next := first.Seq; n < len(decisions) && decisions[n].acknowledges(); n++ {
+		le := lease(n)
+		if le.Place != first.Place || le.Seq < next || le.Seq > next+maxGap {
+			break
+		}
+		next = le.Seq + 1
+	}
+	if n < 2 || first.Place.Kind == PlaceDelayed {
+		return 0
+	}
+	// After an error, the lookups find out which message it affects.
+	_ = q.engine.store.Messages(q.journal.QID(), first.Place, first.Seq, lease(n-1).Seq+1, func(seq Seq, rec []byte) bool {
+		if seq == lease(staged).Seq {
+			q.stageEntryLocked(lease(staged), rec, message.Acknowledged, by)
+			staged++
+		}
+		return staged < n
+	})
+	return staged
+}
+
+func (d *decision) acknowledges() bool {
+	return d.action == SettleDelete && d.dead == DeadLetterNone && d.cause == ""
 }
 
 // outcomeLocked returns how a decision finishes its message, or "" if the message stays in the queue for now.
 func (q *queue) outcomeLocked(d *decision) message.Outcome {
-	var s Stored
 	switch {
+	case d.acknowledges():
+		return message.Acknowledged
 	case d.dead == DeadLetterNone && d.action != SettleDelete:
 		return ""
-	case d.dead == DeadLetterNone && d.cause == "":
-		return message.Acknowledged
 	case d.to != nil && d.rec == nil:
 		return "" // the background task moves it
-	case d.to != nil && message.Decode(d.rec, &s) == nil && !q.withholdsDeadLetterLocked(&s):
+	}
+	var s Stored
+	if d.to != nil && message.Decode(d.rec, &s) == nil && !q.withholdsDeadLetterLocked(&s) {
 		return message.DeadLettered
-	case d.dead == DeadLetterExpired:
+	}
+	if d.dead == DeadLetterExpired {
 		return message.Expired
 	}
 	return message.Discarded

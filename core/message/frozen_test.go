@@ -40,6 +40,27 @@ func TestFrozenRecord(t *testing.T) {
 	}
 }
 
+// This is the entry of a history that v0.2.0 stores.
+func TestFrozenEntry(t *testing.T) {
+	const frozen = "06804000000000000905000000000000000000000000000000000000040d01000000000000000701026279626f6479"
+	want := Finished{Outcome: DeadLettered, Attempts: 2, SentAt: 1, Seq: 7, By: "by"}
+	s := Stored{ID: ID{5}, EnqueuedAt: 9, Priority: 4, Body: []byte("body")}
+	s.SetFinished(want.Append(nil))
+	record := Reencode(&s, len(s.Body))
+	if got := hex.EncodeToString(record); got != frozen {
+		t.Errorf("the entry is encoded as %s, want %s", got, frozen)
+	}
+	if err := Decode(record, &s); err != nil {
+		t.Fatal(err)
+	}
+	if got, _ := s.Finished(); got != want {
+		t.Errorf("the entry decodes as %+v, want %+v", got, want)
+	}
+	if want := []Outcome{Acknowledged, DeadLettered, Expired, Discarded}; !slices.Equal(Outcomes(), want) {
+		t.Errorf("the outcomes are %q, want %q", Outcomes(), want)
+	}
+}
+
 // Records hold these values as numbers, so a new value must come last.
 func TestFrozenEnumerations(t *testing.T) {
 	origins := []Origin{OriginCore, OriginSQS, OriginSTOMP, OriginMQTT, OriginAdmin, OriginOpenWire, OriginAMQP, OriginPlugin}

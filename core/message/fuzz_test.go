@@ -65,6 +65,14 @@ func FuzzDecodeRecord(f *testing.F) {
 			}
 			return
 		}
+		if f, ok := s.Finished(); ok {
+			var short Stored
+			err := Decode(WithoutContent(rec), &short)
+			f.ContentDropped = true
+			if got, _ := short.Finished(); err != nil || got != f {
+				t.Fatalf("without its content, the entry has %+v, want %+v: %v", got, f, err)
+			}
+		}
 		attributes := attributesOf(&s)
 		if len(attributes) != s.attributeCount || len(attributes) > MaxStoredAttributes {
 			t.Fatalf("decoded %d attributes and attributeCount is %d, want equal counts within MaxStoredAttributes", len(attributes), s.attributeCount)
