@@ -321,7 +321,7 @@ func (c *Client) checkMove(o MoveOptions) error {
 	if err := c.authorizeMove(&o); err != nil {
 		return err
 	}
-	if hasTimes := o.Filter.From != 0 || o.Filter.Until != 0; hasTimes && !o.CheckOnly {
+	if o.Filter.HasTimes() && !o.CheckOnly {
 		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without them
 			return err
 		}

@@ -120,7 +120,7 @@ func (p *printer) edit(e *change.Edit, now int64) string {
 		change.EditPutQueue: "put-queue", change.EditDropQueue: "drop-queue", change.EditPutName: "put-name", change.EditDropName: "drop-name",
 		change.EditDropLane: "drop-lane", change.EditPutDedup: "put-dedup", change.EditDropDedup: "drop-dedup",
 		change.EditPutReap: "put-reap", change.EditDropReap: "drop-reap", change.EditReapQueue: "reap",
-		change.EditPutRecord: "put-record", change.EditDropRecord: "drop-record",
+		change.EditPutRecord: "put-record", change.EditDropRecord: "drop-record", change.EditRaiseFormat: "raise-format",
 	}
 	if e.Kind == change.EditPutRecord {
 		if t, err := core.DecodeMoveTask(e.Value); err == nil {

@@ -17,7 +17,7 @@ import (
 )
 
 // check validates a write through the API by the rules for files, and returns warnings about it. An error wraps
-// definitions.ErrInvalid, and is a *definitions.OpError if one operation causes it.
+// definitions.ErrInvalid or core.ErrUpgradePending, and is a *definitions.OpError if one operation causes it.
 func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error) {
 	changes := entriesOf(ops)
 	for i, e := range changes {
@@ -26,6 +26,9 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 		}
 		if err := a.checkEntry(e); err != nil {
 			return nil, invalidOp(ops, i, err)
+		}
+		if err := a.node.policies.check(e); err != nil {
+			return nil, &definitions.OpError{Index: i, Err: err}
 		}
 	}
 	plan := a.plan(changes)

@@ -52,6 +52,8 @@ type declaredQueues struct {
 	current  atomic.Pointer[declarations]
 	term     atomic.Pointer[term] // the term that a reload applies to; set before the term has started
 	problems problems
+	// awaitsUpgrade is set if the latest apply had a setting refused with core.ErrUpgradePending.
+	awaitsUpgrade atomic.Bool
 
 	applying sync.Mutex
 }
@@ -125,6 +127,7 @@ func (d *declaredQueues) apply(ctx context.Context, client *core.Client, edited 
 	d.applying.Lock()
 	defer d.applying.Unlock()
 	d.problems.clear()
+	d.awaitsUpgrade.Store(false)
 	p := &provisioner{queues: d, declared: d.current.Load(), client: client}
 	if d.dir != "" {
 		if latest, err := p.claimLatest(ctx, edited); err != nil || !latest {
@@ -256,11 +259,14 @@ func (d *declarations) existingSelectors(ctx context.Context, client *core.Clien
 // RedriveAllowPolicy of a dead-letter queue or used up the binding limit, or a shard may not have been added yet.
 func isRefusal(err error) bool {
 	return errmatch.Any(err, core.ErrDeadLetterQueue, core.ErrNoShard, core.ErrCrossShard, core.ErrShardUnavailable,
-		core.ErrNoQueue, core.ErrTooManyBindings, core.ErrInvalidConfig)
+		core.ErrNoQueue, core.ErrTooManyBindings, core.ErrInvalidConfig, core.ErrUpgradePending)
 }
 
 // report records a refusal as a problem, and returns any other error.
 func (p *provisioner) report(err error, subject string, attrs ...any) error {
+	if errors.Is(err, core.ErrUpgradePending) {
+		p.queues.awaitsUpgrade.Store(true)
+	}
 	if isRefusal(err) {
 		p.queues.log.Error("cannot apply the configuration", append(attrs, "error", err)...)
 		p.queues.problems.set(subject, fmt.Sprintf("%s: %v", subject, err), "queues")
@@ -286,7 +292,8 @@ func (p *provisioner) attempt(ctx context.Context, q configs.Queue) error {
 		return p.report(err, "queue "+q.Name)
 	}
 	// The second attempt reports errors.
-	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "forward_to", "publish_topic")
+	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "forward_to", "publish_topic",
+		settings.KeyHistory, settings.KeyDeliveryRate)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refused = append(p.refused, q)
@@ -295,6 +302,19 @@ func (p *provisioner) attempt(ctx context.Context, q configs.Queue) error {
 
 func (p *provisioner) applyQueue(ctx context.Context, name string) error {
 	_, created, err := p.client.Declare(ctx, name, p.declared.byName[name].Config.Clone())
+	if errors.Is(err, core.ErrUpgradePending) {
+		// Create the queue without the new settings, or a client might create it with the wrong kind.
+		cfg := p.declared.byName[name].Config.Clone()
+		cfg.History = 0
+		cfg.DeliveryRate = ""
+		cfg.Explicit = slices.DeleteFunc(cfg.Explicit, func(key string) bool {
+			return key == settings.KeyHistory || key == settings.KeyDeliveryRate
+		})
+		if _, created, _ = p.client.Declare(ctx, name, cfg); created {
+			p.changed("queue "+name+": created", "queue created", "queue", name)
+		}
+		return err
+	}
 	if err == nil && !created {
 		return p.update(ctx, name)
 	}

@@ -53,7 +53,7 @@ func TestDataOfAnotherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	secret := filepath.Join(t.TempDir(), "secret")
 	noError(t, os.WriteFile(secret, []byte("0123456789abcdef0123456789abcdef0123456789abcdef"), 0o600))
-	for _, version := range []byte{storage.FormatVersion - 1, storage.FormatVersion + 1} {
+	for _, version := range []byte{storage.BaseFormat - 1, storage.FormatVersion + 1} {
 		for layout, store := range map[string]string{"standalone": ".", "cluster": "store"} {
 			root := t.TempDir()
 			dir, out := filepath.Join(root, "data"), filepath.Join(root, "out")

@@ -38,7 +38,7 @@ const (
 // openDefinitions creates the node's store of definitions.
 func (n *Node) openDefinitions() (err error) {
 	c := n.config
-	o := definitions.Options{Logger: n.log, Audit: n.auditDefinition, Now: n.now}
+	o := definitions.Options{Logger: n.log, Audit: n.auditDefinition, Admit: n.policies.admit, Now: n.now}
 	switch {
 	case c.Clustered():
 		n.toWriter = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -48,6 +48,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Audit = n.audit
 	o.Activity = n.activity
 	o.Shard = n.config.Cluster.Shard
+	n.policies.prepare(o)
 	if err := n.loadDefinitions(ctx, o); err != nil {
 		return nil, err
 	}
@@ -138,6 +139,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) error 
 			return err
 		}
 		t.others.Go(func(ctx context.Context) { t.serveDefinitions(ctx, ln) })
+		t.others.Go(t.finishUpgrade)
 	}
 
 	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {

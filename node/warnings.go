@@ -42,7 +42,7 @@ func (n *Node) warnings() []string {
 	if n.config.Cluster.DatabaseURL != "" && n.files.secret == nil && n.definitions.Count(definitions.KindAccessKey) > 0 {
 		all = append(all, "without a cluster secret, the access keys in the database are lost with the brokers' disks")
 	}
-	all = slices.Concat(all, n.offlineBacklogWarnings(), n.access.emptyChecks(), n.unapplied())
+	all = slices.Concat(all, n.offlineBacklogWarnings(), n.access.emptyChecks(), n.unapplied(), n.policies.warnings())
 	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {
 		if p.Credentials() == definitions.KindUser {
 			continue // unapplied includes its warnings

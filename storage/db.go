@@ -187,6 +187,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	if !o.Replicated { // no commit waits for the fsync of a replicated store, so the zeros would only add writes
 		d.guard.zeros = make([]byte, logAheadBytes)
 	}
+	d.encoder.onRaise = d.guard.tracker.raiseFormat
 	d.pipe.init(d)
 	d.interval.db = d
 	if o.Sync == SyncInterval && !o.Memory {
@@ -273,7 +274,7 @@ func (d *DB) prepareFiles() error {
 		return nil
 	}
 	// This is a new store. Create the SYNCED file first, so that a crash before Open returns does not look like its loss.
-	if err := writeSynced(d.opts.FS, d.opts.Dir, &syncedLengths{}); err != nil {
+	if err := writeSynced(d.opts.FS, d.opts.Dir, BaseFormat, &syncedLengths{}); err != nil {
 		return err
 	}
 	// Write Pebble's format version file now, so that even the first WAL uses the current format.
@@ -290,11 +291,13 @@ func (d *DB) prepareFiles() error {
 // boot checks the format version and reads the last committed position. It also durably removes the mark of a clean
 // shutdown.
 func (d *DB) boot() (change.Boot, error) {
-	fresh, err := d.checkFormat()
+	version, err := d.checkFormat()
 	if err != nil {
 		return change.Boot{}, err
 	}
-	boot := change.Boot{Clean: fresh}
+	boot := change.Boot{Clean: version == 0}
+	version = max(version, BaseFormat)
+	d.guard.tracker.raiseFormat(version)
 	var last position
 	for _, r := range []struct {
 		key  string
@@ -315,7 +318,7 @@ func (d *DB) boot() (change.Boot, error) {
 
 	b := d.pebble.NewBatch()
 	err = errors.Join(
-		b.Set([]byte(keyFormat), appendNumber(nil, formatVersion, FormatVersion), nil),
+		putFormat(b, version),
 		b.Delete([]byte(keyClean), nil),
 	)
 	if err == nil {

@@ -32,6 +32,8 @@ type encoder struct {
 	batch           Batch
 	key, end, value []byte
 	ranges          bool // the batch contains range deletions
+	// onRaise, if set, learns of a new format version before the batch that records it is written.
+	onRaise func(version uint32)
 }
 
 // begin directs subsequent writes to b.
@@ -72,8 +74,20 @@ func (e *encoder) edit(edit *change.Edit) error {
 		return e.nodeEdit(edit)
 	case change.EditPutBody, change.EditDropBody, change.EditPutSegment, change.EditReapSegments:
 		return e.bodyEdit(edit)
+	case change.EditRaiseFormat:
+		return e.raiseFormat(edit.Seq)
 	}
 	return fmt.Errorf("unknown kind")
+}
+
+func (e *encoder) raiseFormat(version change.Seq) error {
+	if version != FormatVersion {
+		return fmt.Errorf("%w: cannot raise the store to format %d; upgrade this node", ErrFormat, version)
+	}
+	if e.onRaise != nil {
+		e.onRaise(FormatVersion)
+	}
+	return putFormat(e.batch, FormatVersion)
 }
 
 func (e *encoder) messageEdit(edit *change.Edit) error {

@@ -9,9 +9,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// FormatVersion is the version of the format in FORMAT.md. This package reads no other version. Version 7 is the format
-// of v0.1.0, so a change that raises this number must still read version 7; see docs/reference/compatibility.md.
-const FormatVersion = 7
+// The versions of the format in FORMAT.md. This package reads no others; see docs/reference/compatibility.md.
+const (
+	// BaseFormat is the format of v0.1.0. A store has it until change.EditRaiseFormat is applied, so that v0.1.0 can read
+	// the snapshots and backups of a cluster that is being upgraded.
+	BaseFormat = 7
+	// FormatVersion is the newest format.
+	FormatVersion = 8
+)
 
 // ConvertibleFormat is the earlier version that package node/format5 converts.
 const ConvertibleFormat = 5
@@ -19,7 +24,7 @@ const ConvertibleFormat = 5
 // convertibleSyncedVersion is the version in the SYNCED file of such a store. The file's layout has not changed.
 const convertibleSyncedVersion = 1
 
-// ErrFormat means that a store has an earlier or a newer format than FormatVersion. Such a store is not damaged, and
+// ErrFormat means that a store has a format that this package does not read. Such a store is not damaged, and
 // may be the only copy of its data, so the caller must not replace it.
 var ErrFormat = errors.New("unsupported storage format")
 
@@ -45,7 +50,7 @@ func checkDirFormat(fs vfs.FS, dir string) error { return checkVersion(FormatOf(
 func FormatOf(fs vfs.FS, dir string) uint32 {
 	_, version, _ := readSynced(fs, dir)
 	switch version {
-	case FormatVersion:
+	case BaseFormat, FormatVersion:
 		return version
 	case convertibleSyncedVersion:
 		version = ConvertibleFormat
@@ -59,23 +64,26 @@ func FormatOf(fs vfs.FS, dir string) uint32 {
 	return version
 }
 
-// checkVersion returns an error unless version is FormatVersion or 0, which means unknown.
+// readable reports whether this package reads the given format.
+func readable(version uint32) bool { return version >= BaseFormat && version <= FormatVersion }
+
+// checkVersion returns an error unless version is readable or 0, which means unknown.
 func checkVersion(version uint32) error {
 	switch {
 	case version > FormatVersion:
 		return fmt.Errorf("%w: a newer version of the broker wrote this data in format %d, "+
-			"and this version reads only format %d; "+
-			"run the newer version, or use another data directory", ErrFormat, version, FormatVersion)
+			"and this version reads only formats %d to %d; "+
+			"run the newer version, or use another data directory", ErrFormat, version, BaseFormat, FormatVersion)
 	case version == ConvertibleFormat:
 		return fmt.Errorf("%w: an earlier version of the broker wrote this data in format %d; "+
 			"a standalone broker converts its data directory when it starts, and 'broker restore' converts a copy; "+
 			"for a cluster or a database, run 'broker backup create' with the earlier version, "+
 			"and then 'broker restore --node' with this one into an empty data directory", ErrFormat, version)
-	case version != 0 && version < FormatVersion:
+	case version != 0 && version < BaseFormat:
 		return fmt.Errorf("%w: an earlier version of the broker wrote this data, "+
-			"and this version reads only format %d; "+
+			"and this version reads only formats %d to %d; "+
 			"use an empty data directory, and run the earlier version to consume any messages that you still need",
-			ErrFormat, FormatVersion)
+			ErrFormat, BaseFormat, FormatVersion)
 	}
 	return nil
 }
@@ -97,25 +105,30 @@ func readFormat(db *pebble.DB) (uint32, error) {
 	return binary.BigEndian.Uint32(v[1:]), nil
 }
 
-// checkFormat reports whether the open database is empty. It returns an error if its format is unsupported.
-func (d *DB) checkFormat() (fresh bool, err error) {
-	version, err := readFormat(d.pebble)
+// putFormat writes the format record.
+func putFormat(b Batch, version uint32) error {
+	return b.Set([]byte(keyFormat), appendNumber(nil, formatVersion, version), nil)
+}
+
+// checkFormat returns the format of the open database, or 0 if it is empty. It fails if the format is unsupported.
+func (d *DB) checkFormat() (version uint32, err error) {
+	version, err = readFormat(d.pebble)
 	if err != nil {
-		return false, d.readError(err)
+		return 0, d.readError(err)
 	}
 	if version != 0 {
-		return false, checkVersion(version)
+		return version, checkVersion(version)
 	}
 	it, err := d.pebble.NewIter(nil)
 	if err != nil {
-		return false, d.readError(err)
+		return 0, d.readError(err)
 	}
 	empty := !it.First()
 	if err := errors.Join(d.readError(it.Error()), it.Close()); err != nil {
-		return false, err
+		return 0, err
 	}
 	if !empty {
-		return false, ErrForeign
+		return 0, ErrForeign
 	}
-	return true, nil
+	return 0, nil
 }

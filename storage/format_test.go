@@ -4,12 +4,15 @@ import (
 	"encoding/binary"
 	"errors"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -45,7 +48,7 @@ func TestOtherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 		version, syncedVersion uint32
 		want                   string
 	}{
-		{FormatVersion - 1, 1, "an earlier version"},
+		{BaseFormat - 1, 1, "an earlier version"},
 		{FormatVersion + 1, FormatVersion + 1, "a newer version"},
 	} {
 		for state, intact := range imagesOfFormat(t, c.version, c.syncedVersion) {
@@ -88,5 +91,62 @@ func TestDamageIsNotMistakenForAnotherFormat(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestFormatIsRaisedOnlyByItsEdit(t *testing.T) {
+	raise := change.Edit{Kind: change.EditRaiseFormat, Ref: change.Ref{Seq: FormatVersion}}
+	requireFormat := func(what, dir string, want uint32) {
+		t.Helper()
+		_, synced, err := readSynced(vfs.Default, dir)
+		noError(t, err)
+		db, err := openReadOnly(vfs.Default, dir)
+		noError(t, err)
+		recorded, err := readFormat(db)
+		noError(t, errors.Join(err, db.Close()))
+		if synced != want || recorded != want {
+			t.Errorf("%s has format %d in SYNCED and %d in its record, want %d", what, synced, recorded, want)
+		}
+	}
+	salvage := func(dir string) string {
+		s := &Salvage{}
+		s.DB, _ = mustOpen(t, Options{Dir: t.TempDir(), Sync: SyncNever})
+		noError(t, errors.Join(s.Read(t.Context(), dir), s.Finish(), s.Close()))
+		return s.opts.Dir
+	}
+	o := Options{Dir: t.TempDir()}
+	for _, want := range []uint32{BaseFormat, FormatVersion} {
+		d, _ := mustOpen(t, o)
+		mustCommit(t, d, put(ref(1, change.Seq(want)), body(1)))
+		if want == FormatVersion {
+			mustCommit(t, d, raise)
+		}
+		backup, tables := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "tables")
+		_, err := d.Checkpoint(backup)
+		noError(t, err)
+		_, err = d.CheckpointTables(t.Context(), tables)
+		noError(t, errors.Join(err, d.Close()))
+		requireFormat("the store", o.Dir, want)
+		requireFormat("a checkpoint", backup, want)
+		requireFormat("a checkpoint of the tables", tables, want)
+
+		d, _ = mustOpen(t, o)
+		noError(t, d.Close())
+		requireFormat("the reopened store", o.Dir, want)
+		requireFormat("a salvaged store", salvage(o.Dir), want)
+		noError(t, os.Remove(filepath.Join(backup, syncedName)))
+		requireFormat("a store salvaged without SYNCED", salvage(backup), want)
+		for _, pattern := range []string{"*.sst", "*.log"} {
+			files, _ := filepath.Glob(filepath.Join(tables, pattern))
+			for _, file := range files {
+				noError(t, os.Remove(file))
+			}
+		}
+		requireFormat("a store salvaged without its format record", salvage(tables), want)
+	}
+
+	raise.Seq++
+	if err := Encode(changeOf(raise), new(pebble.Batch)); !errors.Is(err, ErrFormat) {
+		t.Errorf("raising the store to an unknown format returned %v, want ErrFormat", err)
 	}
 }

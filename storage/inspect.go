@@ -48,12 +48,12 @@ func inspect(fs vfs.FS, dir string) (in inspection, err error) {
 // sealCheckpoint completes a new checkpoint in two steps:
 //  1. It checks that the checkpoint has all the data that the original database had fsynced before the copy began.
 //  2. It saves the lengths of the manifest and WALs in a file named SYNCED, so that later damage can be detected.
-func sealCheckpoint(fs vfs.FS, dir string, source syncedLengths) error {
+func sealCheckpoint(fs vfs.FS, dir string, version uint32, source syncedLengths) error {
 	in := inspection{synced: source}
 	if err := in.check(fs, dir); err != nil {
 		return err
 	}
-	return writeSynced(fs, dir, &in.found)
+	return writeSynced(fs, dir, version, &in.found)
 }
 
 func (in *inspection) check(fs vfs.FS, dir string) error {

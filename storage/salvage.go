@@ -103,6 +103,9 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 	if _, err := s.checkFormat(); err != nil {
 		return err
 	}
+	if readable(found.version) {
+		s.guard.tracker.raiseFormat(found.version) // the format record may be lost
+	}
 	s.Reached, err = s.positionIn(s.pebble)
 	return err
 }
@@ -167,8 +170,13 @@ func (s *Salvage) Replay(c *change.Change) error {
 // The next Open reports an unclean shutdown. This tells the core that, as after a crash, some messages may have been
 // delivered even though they have no delivery record.
 func (s *Salvage) Finish() error {
-	var err error
+	version, err := s.checkFormat()
+	if err != nil {
+		return err
+	}
+	s.guard.tracker.raiseFormat(version)
 	b := s.pebble.NewBatch()
+	err = putFormat(b, s.guard.tracker.format())
 	for _, r := range append(s.ranges, keySpan{[]byte{spaceSalvage}, []byte{spaceSalvage + 1}}) {
 		err = errors.Join(err, b.DeleteRange(r.first, r.last, nil))
 	}

@@ -55,9 +55,9 @@ func (l *syncedLengths) find(num uint64) syncedLength {
 	return syncedLength{}
 }
 
-func (l *syncedLengths) encode(buf *[syncedBytes]byte) []byte {
+func (l *syncedLengths) encode(buf *[syncedBytes]byte, version uint32) []byte {
 	le := binary.LittleEndian
-	b := le.AppendUint32(buf[:0], FormatVersion)
+	b := le.AppendUint32(buf[:0], version)
 	for _, e := range l {
 		b = le.AppendUint64(le.AppendUint64(le.AppendUint64(b, e.num), uint64(e.length)), uint64(e.recycled))
 	}
@@ -75,7 +75,7 @@ func readSynced(fs vfs.FS, dir string) (l syncedLengths, version uint32, err err
 	if len(b) != syncedBytes || le.Uint32(b[len(b)-4:]) != maskedCRC(b[:len(b)-4]) {
 		return l, 0, err
 	}
-	if version = le.Uint32(b); version != FormatVersion && version != convertibleSyncedVersion {
+	if version = le.Uint32(b); !readable(version) && version != convertibleSyncedVersion {
 		return l, version, err
 	}
 	for i := range l {
@@ -95,13 +95,13 @@ func readWholeFile(fs vfs.FS, path string) ([]byte, error) {
 }
 
 // writeSynced atomically and durably replaces the SYNCED file in dir.
-func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
+func writeSynced(fs vfs.FS, dir string, version uint32, l *syncedLengths) error {
 	path := fs.PathJoin(dir, syncedName)
 	f, err := fs.Create(path+".tmp", vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(l.encode(new([syncedBytes]byte)))
+	_, err = f.Write(l.encode(new([syncedBytes]byte), version))
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
@@ -115,6 +115,7 @@ func writeSynced(fs vfs.FS, dir string, l *syncedLengths) error {
 type syncTracker struct {
 	mu      sync.Mutex
 	lengths syncedLengths
+	version uint32 // the store's format; never below that in the format record
 	// lastManifest is the durable length of the manifest that was fsynced most recently. That manifest may be a new one
 	// to which Pebble has not switched yet.
 	lastManifest syncedLength
@@ -128,7 +129,7 @@ type syncTracker struct {
 func (t *syncTracker) open(fs vfs.FS, dir string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := writeSynced(fs, dir, &t.lengths); err != nil {
+	if err := writeSynced(fs, dir, t.version, &t.lengths); err != nil {
 		return err
 	}
 	f, err := fs.OpenReadWrite(fs.PathJoin(dir, syncedName), vfs.WriteCategoryUnspecified)
@@ -165,10 +166,24 @@ func (t *syncTracker) switchManifest() {
 	t.writeLocked()
 }
 
+// raiseFormat records the store's format version. If a power failure undoes that, the format record still protects the store.
+func (t *syncTracker) raiseFormat(version uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.version = max(t.version, version)
+	t.writeLocked()
+}
+
+func (t *syncTracker) format() uint32 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.version
+}
+
 // writeLocked writes t.lengths to the SYNCED file. It ignores failures, because the lengths already in the file are
 // still valid lower bounds.
 func (t *syncTracker) writeLocked() {
-	b := t.lengths.encode(&t.buf)
+	b := t.lengths.encode(&t.buf, t.version)
 	if t.mapped != nil {
 		// Writing to the memory-mapped file can fail, for example on a full copy-on-write file system. The failure
 		// arrives as a memory fault, which normally crashes the process. Turn it into a panic and recover.
@@ -193,7 +208,7 @@ func (t *syncTracker) sync() error {
 	if t.file == nil {
 		return nil
 	}
-	_, err := t.file.WriteAt(t.lengths.encode(&t.buf), 0)
+	_, err := t.file.WriteAt(t.lengths.encode(&t.buf, t.version), 0)
 	return errors.Join(err, t.file.Sync())
 }
 

@@ -52,6 +52,9 @@ func startMembership(
 			self.Clients[name] = o.clientAddress(a).String()
 		}
 	}
+	for _, f := range peers.Features() {
+		self.Features = append(self.Features, string(f))
+	}
 	setAdvertised(&self, o.Advertised)
 	if !o.Witness {
 		self.Relay = o.advertised(relayAddr).String()

@@ -138,6 +138,9 @@ func (m method[In, Out]) start(k *conn, c *core.Client, in In, done func(Out, er
 }
 
 func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error)) error {
+	if !k.hello.Format8 && needsFormat8(&req.Body) {
+		return fmt.Errorf("%w: shard %d runs an earlier version", core.ErrUpgradePending, k.shard)
+	}
 	out := new(response[Out])
 	err := k.link.Call(link.Op(m), req, out, func(err error) {
 		if err != nil {

@@ -87,6 +87,7 @@ var sentinels = []error{
 	58: core.ErrNotGranted,
 	59: core.ErrLeaseNotGranted,
 	60: core.ErrReceiverBehind,
+	61: core.ErrUpgradePending,
 }
 
 // wireError is the form of an error that crosses a link.

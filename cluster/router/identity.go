@@ -55,6 +55,7 @@ type hello struct {
 	Suspended    string // why the sender must not be used; empty if it may be
 	Origin       string // see DefinitionStore
 	MayBeForeign bool
+	Format8      bool // the sender knows the fields that needsFormat8 looks for; set only in the response
 }
 
 // identity detects that this shard has returned empty or older, and keeps the evidence that the other shards need for
@@ -289,6 +290,7 @@ func (id *identity) greeting(shard int) hello {
 	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
 	out.Origin = id.state.Origin
 	out.MayBeForeign = mayBeForeign
+	out.Format8 = true
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}

@@ -35,6 +35,7 @@ const (
 	EditPutLaneEntry  EditKind = 22 // stores Value under Key in the lane index of queue QID
 	EditDropLaneEntry EditKind = 23 // deletes Key from the lane index of queue QID
 	EditDropBody      EditKind = 24 // deletes shared body number Seq from body segment QID
+	EditRaiseFormat   EditKind = 25 // raises the store's format version to Seq
 )
 
 // Edit is one write to storage. It has the same effect on every node, because applying it does not involve reading

@@ -16,7 +16,12 @@ import (
 // Change.Time.
 //
 // Adding an edit kind or a field requires a new format version. The number of an edit kind is never reused.
-const changeVersion = 3
+const (
+	changeVersion = 3
+	// raisingVersion is the version of a Change that contains EditRaiseFormat. A node that is too old for the new storage
+	// format stops there, before it applies anything that it would misread.
+	raisingVersion = 4
+)
 
 // editFields is the set of fields encoded for an edit kind.
 type editFields uint16
@@ -79,6 +84,8 @@ func (k EditKind) fields() editFields {
 		return fieldQID | fieldValue
 	case EditReapSegments, EditDropBody:
 		return fieldQID | fieldSeq
+	case EditRaiseFormat:
+		return fieldSeq
 	}
 	return 0
 }
@@ -101,11 +108,15 @@ func (p Place) valid() bool {
 // AppendBinary appends the encoding of c to b. It fails if an edit is invalid for its kind.
 func (c *Change) AppendBinary(b []byte) ([]byte, error) {
 	b = bulk.Grow(b, c.estimateBytes())
+	versionAt := len(b)
 	b = append(b, changeVersion)
 	b = binary.AppendVarint(b, c.Time)
 	b = binary.AppendUvarint(b, uint64(len(c.Edits)))
 	var last Ref
 	for i := range c.Edits {
+		if c.Edits[i].Kind == EditRaiseFormat {
+			b[versionAt] = raisingVersion
+		}
 		var err error
 		if b, err = c.Edits[i].appendBinary(b, &last, c.Time); err != nil {
 			return nil, fmt.Errorf("encode edit %d (kind %d): %w", i, c.Edits[i].Kind, err)
@@ -197,8 +208,8 @@ func (s *MessageState) appendBinary(b []byte, now int64) []byte {
 // The keys and values in the result point into b, so do not modify b while the result is in use.
 func DecodeChange(b []byte) (*Change, error) {
 	r := Reader{Rest: b}
-	if version := r.Byte(); version != changeVersion {
-		return nil, fmt.Errorf("unsupported change version %d (supported: %d): %w", version, changeVersion, ErrCorrupt)
+	if version := r.Byte(); version != changeVersion && version != raisingVersion {
+		return nil, fmt.Errorf("unsupported change version %d (newest known: %d): %w", version, raisingVersion, ErrCorrupt)
 	}
 	c := &Change{Time: r.Varint()}
 	n := r.Uvarint()

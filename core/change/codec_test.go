@@ -72,6 +72,13 @@ func indexEdits() *change.Change {
 	}}
 }
 
+// formatEdit raises the format. Its Change has a version that v0.1.0 refuses.
+func formatEdit() *change.Change {
+	return &change.Change{Time: 1_700_000_000_000, Edits: []change.Edit{{Kind: change.EditRaiseFormat, Ref: change.Ref{Seq: 8}}}}
+}
+
+const formatEditHex = "0480a0abfef962011910"
+
 const indexEditsHex = "0380a0abfef96203160a02010201031700010418000c"
 
 // sharedEditsHex is the stored form of sharedEdits.
@@ -98,7 +105,7 @@ func TestChangeEncodingIsStable(t *testing.T) {
 	for _, want := range []struct {
 		change *change.Change
 		form   string
-	}{{everyEdit(), everyEditHex}, {sharedEdits(), sharedEditsHex}, {indexEdits(), indexEditsHex}} {
+	}{{everyEdit(), everyEditHex}, {sharedEdits(), sharedEditsHex}, {indexEdits(), indexEditsHex}, {formatEdit(), formatEditHex}} {
 		if got := hex.EncodeToString(mustAppend(t, want.change)); got != want.form {
 			t.Errorf("encoding changed: got\n%s\nwant\n%s", got, want.form)
 		}
@@ -118,12 +125,12 @@ func TestChangeEncodingIsStable(t *testing.T) {
 
 func TestEveryKindIsInTheGoldenChange(t *testing.T) {
 	seen := map[change.EditKind]bool{}
-	for _, e := range slices.Concat(everyEdit().Edits, sharedEdits().Edits, indexEdits().Edits) {
+	for _, e := range slices.Concat(everyEdit().Edits, sharedEdits().Edits, indexEdits().Edits, formatEdit().Edits) {
 		seen[e.Kind] = true
 	}
 	for kind := change.EditKind(1); ; kind++ {
 		b := new(pebble.Batch)
-		e := change.Edit{Kind: kind, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}
+		e := change.Edit{Kind: kind, Ref: change.Ref{Seq: storage.FormatVersion}, Minute: 1, Key: make([]byte, 16), Value: []byte{1}}
 		if storage.Encode(&change.Change{Edits: []change.Edit{e}}, b) != nil {
 			if int(kind) <= len(seen) {
 				t.Errorf("storage.Encode rejects edit kind %d", kind)
@@ -162,7 +169,7 @@ func TestMalformedChangeIsRejected(t *testing.T) {
 	broken := map[string][]byte{
 		"nothing":               nil,
 		"version 0":             append([]byte{0}, whole[1:]...),
-		"next version":          append([]byte{4}, whole[1:]...),
+		"next version":          append([]byte{5}, whole[1:]...),
 		"previous version":      append([]byte{2}, whole[1:]...),
 		"a byte too many":       append(bytes.Clone(whole), 0),
 		"unknown kind":          {3, 0, 1, 200, 0},

@@ -49,6 +49,9 @@ type Filter struct {
 	Outcomes    []message.Outcome `json:",omitzero"` // any of these; only the entries of a history have one
 }
 
+// HasTimes reports whether From or Until is set.
+func (f *Filter) HasTimes() bool { return f.From != 0 || f.Until != 0 }
+
 // IsZero reports whether the filter has no condition.
 func (f *Filter) IsZero() bool {
 	return len(f.IDs)+len(f.States)+len(f.Outcomes) == 0 && f.MinAge == 0 && f.MaxAge == 0 && f.From == 0 && f.Until == 0 &&

@@ -29,8 +29,8 @@ func buildNextVersion(t *testing.T) string {
 	must(t, err)
 	source, err := os.ReadFile(path)
 	must(t, err)
-	edited := strings.Replace(string(source), "func features()", "func currentFeatures()", 1) +
-		fmt.Sprintf("\nfunc features() []Feature { return append(currentFeatures(), %q) }\n", nextFeature)
+	edited := strings.Replace(string(source), "func Features()", "func currentFeatures()", 1) +
+		fmt.Sprintf("\nfunc Features() []Feature { return append(currentFeatures(), %q) }\n", nextFeature)
 	dir := t.TempDir()
 	replacement, overlay, binary := filepath.Join(dir, "feature.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "broker")
 	must(t, os.WriteFile(replacement, []byte(edited), 0o600))

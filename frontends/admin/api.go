@@ -337,6 +337,7 @@ func errorTable() []errorMapping {
 		{ErrNoBackup, http.StatusNotFound, "no_backup"},
 		{errNoStore, http.StatusConflict, "no_store"},
 		{ErrClusterState, http.StatusConflict, "cluster_state"},
+		{core.ErrUpgradePending, http.StatusConflict, "upgrade_pending"},
 		{core.ErrClocksDisagree, http.StatusConflict, "cluster_state"},
 		{errBadRequest, http.StatusBadRequest, "bad_request"},
 		// The client has disconnected and will not see this response.

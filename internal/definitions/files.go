@@ -82,6 +82,10 @@ func (s *Store) seed(ctx context.Context) error {
 			if s.record(e.Key) != nil {
 				continue // it comes from the API of a standalone broker whose data this cluster has taken
 			}
+			if err := s.admit(e); err != nil {
+				s.opts.Logger.Error("cannot apply a definition", "kind", e.Kind, "name", e.Name, "error", err)
+				continue // Problems reports the difference
+			}
 			e.Source.Node = s.opts.Cluster.Node
 			e.Version = seedVersion
 			e.Time = now

@@ -21,7 +21,10 @@ const chunkBytes = 1 << 20
 type Options struct {
 	// Audit, if set, is called on the writer for each entry that changes after the start. The address
 	// comes from WithRemote, and may be nil.
-	Audit   func(Entry, net.Addr)
+	Audit func(Entry, net.Addr)
+	// Admit, if set, is called on the writer before it stores a new value, and may refuse it. A new cluster starts without
+	// the entries of its files that are refused.
+	Admit   func(Entry) error
 	Keys    *Keyring
 	Cluster *Cluster // nil on a standalone broker
 	Logger  *slog.Logger
@@ -235,6 +238,9 @@ func (s *Store) nextVersion() (uint64, time.Time) {
 // commit encodes, stores and publishes new records. The caller is the writer, and holds s.writing.
 func (s *Store) commit(ctx context.Context, batch []*record, atomically bool) error {
 	for _, r := range batch {
+		if err := s.admit(r.Entry); err != nil {
+			return err
+		}
 		if err := r.encode(s.opts.Keys); err != nil {
 			return err
 		}
@@ -248,6 +254,13 @@ func (s *Store) commit(ctx context.Context, batch []*record, atomically bool) er
 		}
 	}
 	return nil
+}
+
+func (s *Store) admit(e Entry) error {
+	if s.opts.Admit == nil || e.Removed() {
+		return nil
+	}
+	return s.opts.Admit(e)
 }
 
 type remoteKey struct{}

@@ -152,6 +152,7 @@ func clone(n Node) Node {
 	n.Roles = slices.Clone(n.Roles)
 	n.LogMembers = slices.Clone(n.LogMembers)
 	n.Removed = slices.Clone(n.Removed)
+	n.Features = slices.Clone(n.Features)
 	n.Proposal = slices.Clone(n.Proposal)
 	n.Advertised = maps.Clone(n.Advertised)
 	return n

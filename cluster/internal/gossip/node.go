@@ -44,6 +44,8 @@ type Node struct {
 	Fault string `json:"w,omitempty"`
 	// Names of the brokers that were removed from the node's shard, for the other shards.
 	Removed []string `json:"z,omitempty"`
+	// What the node's binary supports; see peers.Feature.
+	Features []string `json:"f,omitempty"`
 
 	// Ballot identifies the proposed list of log members that the node supports while the cluster is forming. The node
 	// either proposed that list itself or accepted it from a peer. See Gossip.Bootstrap.

@@ -217,7 +217,7 @@ func TestStatusOfAll(t *testing.T) {
 	if err != nil || fmt.Sprint(names(all)) != "[n0 n1 n2]" {
 		t.Fatalf("All = %v, %v, want [n0 n1 n2]", names(all), err)
 	}
-	want.Node, want.Features = "n0", features()
+	want.Node, want.Features = "n0", Features()
 	if !reflect.DeepEqual(all[0], want) {
 		t.Errorf("status %+v, want %+v", all[0], want)
 	}

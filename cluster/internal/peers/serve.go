@@ -262,7 +262,7 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
 	st.Node = s.o.Node
-	st.Features = features()
+	st.Features = Features()
 	// The Degraded field can hold any error text. Sanitize that text, because an unprintable character would fail
 	// validation and peers would then get no status at all.
 	st.Version = printable(st.Version, maxVersionBytes)
