@@ -1,6 +1,7 @@
 package plugins
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -118,6 +119,22 @@ func TestOnlyOrdinaryMessagesCauseAdvisories(t *testing.T) {
 		f.take("loop", core.SettleDelete)
 		f.take("a.b", core.SettleDelete)
 		f.expect("Expired/Queue/a/b")
+	})
+}
+
+func TestConsumerThatWaitsForTheRateIsNotSlow(t *testing.T) {
+	withAdvisories(t, "slow-consumer", func(f advisoryFixture) {
+		f.declare("q", settings.QueueConfig{DeliveryRate: "1/h"})
+		f.client.Connected(event.Peer{}).SetSubscriptions([]event.Consumer{{Queue: "q"}})
+		f.check(errors.Join(f.send("q"), f.send("q")))
+		f.take("q", core.SettleDelete)
+		watch := core.NewWatch(func() {})
+		defer watch.Cancel()
+		_, err := f.client.Receive(context.Background(), "q", core.ReceiveOptions{Watch: watch}, nil)
+		f.check(errors.Join(err, f.send("q")))
+		time.Sleep(10 * time.Second)
+		f.check(f.send("q"))
+		f.expect()
 	})
 }
 
