@@ -37,6 +37,16 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 		}
 		p.add(listKey{text: one.Name + " " + one.User}, out)
 	}
+	size := 0
+	for i, one := range p.items {
+		if m := one.Message; m != nil {
+			size += len(m.Body) + len(m.BodyBase64)
+		}
+		if i > 0 && size > maxResponseBytes {
+			p.limit = min(p.limit, i)
+			break
+		}
+	}
 	list.Schedules, list.Next = p.page()
 	return list, nil
 }

@@ -69,6 +69,22 @@ func TestSchedulesAreListedInPages(t *testing.T) {
 	}
 }
 
+func TestLargeMessagesShortenAPageOfSchedules(t *testing.T) {
+	n := start(t)
+	operator := n.engine.Client(core.Principal{Broker: true, Operator: true})
+	for _, name := range []string{"a", "b"} {
+		s := core.Schedule{Name: name, Cron: "0 0 1 1 *", Topic: "t"}
+		if _, err := operator.PutSchedule(t.Context(), s, core.Message{Body: make([]byte, 9<<20)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var page adminapi.ScheduleList
+	n.want(200, "GET", "/api/v1/schedules", "", &page)
+	if len(page.Schedules) != 1 || page.Next == "" {
+		t.Errorf("got %d schedules and the cursor %q, want 1 and a cursor", len(page.Schedules), page.Next)
+	}
+}
+
 func TestInvalidScheduleIsRefusedAndChangesNothing(t *testing.T) {
 	n := startBroker(t)
 	n.create("q", `"max_message_size":1024`)
