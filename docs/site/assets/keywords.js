@@ -8,7 +8,8 @@ export const keywords = {
   "docs/build/dead-letters.md#expire-messages-ttl": "drop old or stale messages automatically",
   "docs/build/dead-letters.md#retry-with-backoff": "exponential, interval",
   "docs/build/dead-letters.md#schedule-or-delay-a-message":
-    "send later, deliver tomorrow, defer, timer, recurring, maximum delay",
+    "send later, deliver tomorrow, defer, timer, maximum delay",
+  "docs/build/dead-letters.md#send-on-a-cron-schedule": "recurring, periodic, every night, time zone, daylight saving",
   "docs/build/guarantees.md#at-least-once-delivery": "exactly once, publisher confirms, consumer or worker crashes",
   "docs/build/guarantees.md#deduplication": "idempotent, prevent duplicates",
   "docs/build/guarantees.md#durability": "power cut, outage, persistence, lose messages, flush",
