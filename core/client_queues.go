@@ -194,8 +194,8 @@ var ErrInUse = errors.New("queue is in use")
 type DeleteCondition uint8
 
 const (
-	// IfEmpty fails with ErrNotEmpty if the queue has a message in any state, or may still get the copy of an earlier
-	// publish to a topic. The check and the deletion are atomic. That is impossible for a memory queue, or if any shard
+	// IfEmpty fails with ErrNotEmpty if the queue has a message in any state or in its history, or may still get the copy
+	// of an earlier publish to a topic. The check and the deletion are atomic. That is impossible for a memory queue, or if any shard
 	// but the home shard is involved, and the error is then ErrInvalidArgument.
 	IfEmpty DeleteCondition = iota
 	// IfUnused fails with ErrInUse if the queue has a subscriber, a long poll or a message in flight. With several

@@ -66,15 +66,16 @@ func (t *historyTable) load(e *Engine) error {
 }
 
 func (t *historyTable) has(source string) bool {
-	_, exists := t.size(source)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, exists := t.bytes[source]
 	return exists
 }
 
-func (t *historyTable) size(source string) (bytes int64, exists bool) {
+func (t *historyTable) hasEntries(source string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	bytes, exists = t.bytes[source]
-	return bytes, exists
+	return t.bytes[source] > 0
 }
 
 func (t *historyTable) resize(source string, bytes int64) {

@@ -406,6 +406,9 @@ func TestPurgeAndDeletionOfAQueueWithAHistory(t *testing.T) {
 		}
 		finish()
 		n.ok(n.client.Purge(ctx, "q"))
+		if err := n.operator().DeleteIf(ctx, "q", core.IfEmpty); !errors.Is(err, core.ErrNotEmpty) {
+			n.t.Errorf("DeleteIf returned %v, want ErrNotEmpty", err)
+		}
 		n.wantEntries("a acknowledged 1")
 		n.ok(n.operator().Purge(ctx, "q"))
 		n.wantEntries()

@@ -313,8 +313,8 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 	cmd := newDestructiveCommand(std, "rm NAME...", short, "delete", announce, remove)
 	cmd.Long = "--if-empty needs no confirmation. " +
 		"It keeps each queue that has a message, even one that is in flight or\n" +
-		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0.\n" +
-		"A queue that has only a history counts as empty, and loses it."
+		"delayed or in its history, and then exits with 6. It is refused for a queue with a partition\n" +
+		"outside shard 0."
 	ifEmpty := cmd.Flags().Bool("if-empty", false, "delete a queue only if it has no messages")
 	removeAll := cmd.RunE
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {

@@ -12,7 +12,6 @@ import (
 	"unicode/utf16"
 
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -168,8 +167,8 @@ func (m *Matcher) Period() (from, until int64) {
 		from = max(from, m.now-f.MaxAge.Milliseconds())
 	}
 	until = f.Until
-	if f.MinAge > 0 {
-		until = clock.Earliest(until, m.now-f.MinAge.Milliseconds()+1)
+	if youngest := m.now - f.MinAge.Milliseconds(); f.MinAge > 0 && (until == 0 || youngest < until) {
+		until = youngest + 1
 	}
 	return from, until
 }

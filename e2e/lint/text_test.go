@@ -40,7 +40,7 @@ var rawReaders = []string{
 	"cluster/internal/identity/identity.go ReadSecret",
 	"cmd/cli/restore.go restore",
 	"frontends/mqtt/import.go run",
-	"cmd/cli/message.go addPub",
+	"cmd/cli/message.go readBody",
 
 	// These pass their input to package textfile, or do not read it.
 	"cmd/cli/export.go newQueueImportCommand",

@@ -99,9 +99,9 @@ var DeleteQueue = Operation[None, None]{
 		queueName,
 		{
 			Name: "if_empty",
-			Description: "Fail with queue_not_empty if the queue has a message in any state. The check and the " +
-				"deletion are atomic. The status is 400 for an internal queue, or one with a partition " +
-				"outside shard 0.",
+			Description: "Fail with queue_not_empty if the queue has a message in any state or in its history. " +
+				"The check and the deletion are atomic. The status is 400 for an internal queue, or one with a " +
+				"partition outside shard 0.",
 			Type:   "boolean",
 			Schema: "default: false",
 		},
