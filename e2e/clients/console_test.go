@@ -92,6 +92,21 @@ sns:
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--routing")
 }
 
+func TestConsoleReplaysHistory(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	const settings = "queues: { orders: { dead_letter: { queue: dead, max_receives: 5 } }, dead: {}, other: {} }\n"
+	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--history")
+}
+
+func TestConsoleManagesSchedules(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	browse(harness.StartNode(t, "--memory"), "--schedules")
+}
+
 func TestConsoleFitsLongNames(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()

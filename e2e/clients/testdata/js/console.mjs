@@ -2,6 +2,7 @@
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 //        console.mjs CHROMIUM URL --payloads|--routing|--users|--first-user|--new-shard|--lost-shard|--configuration|--flood|--long-names
+//        console.mjs CHROMIUM URL --history|--schedules
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -375,6 +376,136 @@ async function checkDiscards() {
   assert.ok((await fetch(`${url}/api/v1/queues/bounded/purge`, { method: "POST" })).ok);
 }
 
+// asMonitor reloads the page for a user with the monitor role. The tests of the REST API cover what the broker then refuses.
+async function asMonitor() {
+  await page.route(/api\/v1\/login$/, (route) => route.fulfill({ json: { user: "bob", role: "monitor" } }));
+  await page.reload();
+  await page.getByText("bob (monitor)").waitFor();
+}
+
+// checkHistory turns a queue's history on, and then searches, replays and erases its entries.
+async function checkHistory() {
+  const bodies = async (queue, query = "") => (await api(`queues/${queue}/messages${query}`)).messages.map((m) => m.body);
+  const dialogSays = (text) => page.getByRole("dialog").getByText(text).waitFor();
+  const search = async (values, status) => {
+    for (const [name, value] of Object.entries(values)) await page.getByLabel(name, { exact: true }).fill(value);
+    await button("Search").click();
+    await page.getByText(status).waitFor();
+  };
+  await page.goto(`${url}/console/#/queues/orders/history`);
+  await page.getByText("History is off for this queue.").waitFor();
+  await accessible("a queue without a history");
+  await follow("Settings tab");
+  await page.getByLabel("History", { exact: true }).fill("7d");
+  await button("Save").click();
+  await page.getByText("Saved the settings").waitFor();
+  await follow("History");
+  await page.getByText("The history is empty.").waitFor();
+
+  const ids = [];
+  for (const [text, action] of [["order 1", "delete"], [`order 2 ${hostile}`, "delete"], ["order 3", "dead_letter"]]) {
+    await api("queues/orders/messages", { messages: [{ body: text }] });
+    const { messages: [{ id, receipt }] } = await api("queues/orders/receive", {});
+    await api("queues/orders/settle", { settlements: [{ receipt, action }] });
+    ids.push(id);
+  }
+  await page.reload();
+  await button("order 1").click();
+  assert.deepEqual(await page.locator(".open").allInnerTexts(), ["order 3", `order 2 ${hostile}`, "order 1"]);
+  assert.match(await page.getByRole("row", { name: "order 3" }).innerText(), /\d\d:\d\d:\d\d\s+dead-lettered\s.*\s1$/s);
+  await accessible("the history");
+  await fitsPhone("the history");
+  await search({ IDs: ids[1] }, /^1 match in/);
+  await search({ IDs: "", "Finished before": "2020-01-01T00:00" }, /^0 matches in/);
+  await search({ "Finished before": "", "Finished from": "2020-01-01T00:00", "Text in the body": "order" }, /^3 matches in/);
+  await page.reload();
+  await page.getByText(/^3 matches in/).waitFor();
+
+  await button("Export").click();
+  const [download] = await Promise.all([page.waitForEvent("download"), button("Download").click()]);
+  assert.equal(readFileSync(await download.path(), "utf8").trim().split("\n").length, 3);
+
+  await button("Replay").click();
+  await dialogSays("2 entries will be replayed.");
+  await dialogSays('Filter: body contains "order"; finished from 2020-01-01 00:00:00; outcome acknowledged.');
+  await submit("Replay entries", "replay");
+  await page.getByText("2 entries replayed.").waitFor();
+  assert.deepEqual(await bodies("orders"), ["order 1", `order 2 ${hostile}`]);
+
+  await page.getByLabel(`Select message ${ids[2]}`).check();
+  await button("Replay").click();
+  await dialogSays("1 entry will be replayed.");
+  await field("Destination queue").fill("other");
+  await button("Replay entries").click();
+  await page.getByText("1 entry replayed.").waitFor();
+  assert.deepEqual(await bodies("other"), ["order 3"]);
+
+  await button("Erase").click();
+  await dialogSays("1 entry will be erased.");
+  await button("Erase entries").click();
+  await page.getByText(/^2 matches in/).waitFor();
+  assert.deepEqual(await bodies("orders", "?history=true"), ["order 1", `order 2 ${hostile}`]);
+  for (const action of ["Purge", "Delete queue"]) {
+    await button(action).click();
+    await dialogSays("The queue's history (2 entries now) will be deleted too.");
+    await button("Cancel", page.getByRole("dialog")).click();
+    await gone();
+  }
+  await button("Purge history").click();
+  await page.getByRole("dialog").getByRole("textbox").fill("orders");
+  await button("Purge entries").click();
+  await page.getByText("Purged the history of orders.").waitFor();
+  assert.deepEqual(await bodies("orders", "?history=true"), []);
+  assert.equal((await bodies("orders")).length, 2, "purging the history took live messages");
+  await follow("Tasks");
+  for (const name of ["replay to other", "erase from the history"]) await page.getByRole("cell", { name }).waitFor();
+
+  await follow("Settings");
+  await page.getByLabel("Delivery rate").fill("1/h");
+  await button("Save").click();
+  await page.getByText("Saved the settings").waitFor();
+  for (let i = 0; i < 2; i++) await api("queues/orders/receive", {}); // the rate holds back the second message
+  await page.getByRole("list", { name: "Why messages are not moving" }).getByText("1/h").first().waitFor();
+
+  await follow("History");
+  await asMonitor();
+  await page.getByText("Viewing messages requires the operator role.").waitFor();
+  assert.ok(!(await links("Queue tabs")).includes("History"), "a monitor is offered the History tab");
+}
+
+// checkSchedules adds, replaces and removes a schedule.
+async function checkSchedules() {
+  const save = async (opener, values) => {
+    await button(opener).click();
+    for (const [name, value] of Object.entries(values)) await field(name).fill(value);
+    await submit("Save", "schedule");
+  };
+  const nightly = { Name: "nightly", "Cron expression": "30 2 * * *", "Time zone": "Europe/Berlin", "Queue or topic": hostile, Body: body, Attributes: "kind=report" };
+  await api("queues", { name: hostile });
+  await page.goto(`${url}/console/`);
+  await follow("Admin", "Schedules");
+  await page.getByText("No schedules.").waitFor();
+  await save("Add a schedule", nightly);
+  await page.getByRole("row", { name: `nightly 30 2 * * * Europe/Berlin ${hostile}` }).getByText(/:30:00 \(in /).waitFor();
+  await accessible("the schedules");
+  await fitsPhone("the schedules");
+
+  const { schedules: [added] } = await api("schedules");
+  assert.equal(added.message.body, body);
+  await save("Edit", { "Cron expression": "0 6 * * 1" });
+  await page.getByRole("row", { name: "nightly 0 6 * * 1 Europe/Berlin" }).waitFor();
+  assert.deepEqual((await api("schedules")).schedules.map((s) => s.message), [added.message]);
+
+  await button("Remove").click();
+  await submit("Remove", "remove schedule");
+  await page.getByText("No schedules.").waitFor();
+
+  await save("Add a schedule", nightly);
+  await asMonitor();
+  await page.getByRole("row", { name: "nightly" }).waitFor();
+  assert.equal(await page.locator("main").getByRole("button").count(), 0, "a monitor is offered changes");
+}
+
 // checkSelection deletes a waiting message from a FIFO group, and moves the in-flight message that blocks the group.
 async function checkSelection() {
   await api("queues", { name: "steps.fifo" });
@@ -561,7 +692,7 @@ async function checkPayloads() {
   await button("Cancel", page.getByRole("dialog")).click();
 
   await follow("Admin");
-  for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Backups"]) {
+  for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Backups"]) {
     await follow(tab);
     await page.locator(".tabs [aria-current]", { hasText: tab }).waitFor();
     await page.locator("main .about").last().waitFor();
@@ -900,7 +1031,7 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
   await accessible("the policies");
   assert.deepEqual(await links("Pages"), ["Overview", "Queues", "Dead letters", "Topics", "Clients", "Admin"]);
-  assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Backups"]);
+  assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Backups"]);
   await page.evaluate(() => { location.hash = "#/bridges"; });
   await page.getByText("No bridges are configured.").waitFor();
   await create("orders.eu");
@@ -1005,7 +1136,7 @@ async function checkAllPages() {
   await page.getByText("No bindings.").waitFor();
   await follow("Admin", "Policies");
   await page.getByText("No policies.").waitFor();
-  assert.deepEqual(await links("Tabs"), ["Quotas", "Policies", "Bridges"], "the tabs of a monitor, without a data directory");
+  assert.deepEqual(await links("Tabs"), ["Quotas", "Policies", "Schedules", "Bridges"], "the tabs of a monitor, without a data directory");
   await accessible("the policies of a broker that has none");
   await page.getByRole("link", { name: "Bridges", exact: true }).click();
   await page.getByRole("row", { name: "us/audit out queue audit disconnected 0" }).getByText("ago: amqp://127.0.0.1:1").waitFor();
@@ -1033,7 +1164,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--first-user": checkFirstUser, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--history": checkHistory, "--schedules": checkSchedules, "--users": checkUsers, "--first-user": checkFirstUser, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

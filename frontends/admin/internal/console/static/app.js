@@ -19,6 +19,7 @@ import { overviewPage } from './overviewpage.js';
 import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
+import { schedulesPage } from './schedulespage.js';
 import { shardsPage } from './shardspage.js';
 import { snsPage } from './snspage.js';
 import { topicsPage } from './topicspage.js';
@@ -37,6 +38,7 @@ const pages = [
   { at: 'topics', open: topicsPage },
   { at: 'sns', open: snsPage },
   { at: 'policies', open: policiesPage },
+  { at: 'schedules', open: schedulesPage },
   { at: 'connections', open: connectionsPage },
   { at: 'sessions', open: sessionsPage },
   { at: 'users', open: usersPage },

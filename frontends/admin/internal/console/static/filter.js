@@ -2,9 +2,11 @@
 
 import { el } from './dom.js';
 import { choice, field, text } from './components.js';
+import { timestamp } from './format.js';
 
 const states = ['ready', 'in_flight', 'delayed', 'backoff', 'blocked', 'paused', 'expired'];
-const lists = ['id', 'state'];
+const outcomes = ['acknowledged', 'dead_lettered', 'expired', 'discarded'];
+const lists = ['id', 'state', 'outcome'];
 const conditions = [
   ['id', 'IDs', 'Separated by spaces.'], ['selector', 'Selector', "Such as: region = 'eu' AND size > 5"], ['state', 'State'], ['group', 'Group'],
   ['older_than', 'Older than', 'Such as 90s, 2h or 3d.'], ['newer_than', 'Newer than'],
@@ -14,13 +16,22 @@ const conditions = [
 // filterFlags converts a filter to the flags of a CLI command.
 export const filterFlags = (filter) => Object.fromEntries(Object.entries(filter).map(([name, value]) => [name.replace('_', '-'), value]));
 
+const bodyInput = (value) => text({ value, 'aria-label': 'Text in the body', placeholder: 'Text in the body', 'data-filter': true });
+const anyOf = (values, chosen) => choice([...new Set(['', ...values, chosen])].map((s) => [s, s.replaceAll('_', ' ') || 'any']), chosen);
+
+function readFilter(inputs) {
+  return Object.fromEntries(Object.entries(inputs).filter(([, input]) => input.value.trim()).map(([name, { type, value }]) => {
+    if (type === 'datetime-local') return [name, new Date(value).toISOString()];
+    return [name, lists.includes(name) ? value.split(/[\s,]+/).filter(Boolean) : value];
+  }));
+}
+
 // filterForm creates the form's fields and fills them from a URL query. read() returns the filter that they hold.
 export function filterForm(query, ...buttons) {
   const initial = (name) => query.getAll(name).join(' ');
-  const inputs = { text: text({ value: initial('text'), 'aria-label': 'Text in the body', placeholder: 'Text in the body', 'data-filter': true }) };
-  const stateOptions = [...new Set(['', ...states, initial('state')])].map((s) => [s, s.replace('_', ' ') || 'any']);
+  const inputs = { text: bodyInput(initial('text')) };
   const fields = conditions.map(([name, label, detail]) => {
-    inputs[name] = name === 'state' ? choice(stateOptions, initial(name)) : text({ value: initial(name) });
+    inputs[name] = name === 'state' ? anyOf(states, initial(name)) : text({ value: initial(name) });
     return field(label, inputs[name], detail);
   });
   return {
@@ -28,7 +39,20 @@ export function filterForm(query, ...buttons) {
       el('div', { class: 'tools' }, inputs.text, buttons),
       el('details', { open: conditions.some(([name]) => initial(name)) }, el('summary', {}, 'More conditions'), el('div', { class: 'grid' }, fields)),
     ],
-    read: () => Object.fromEntries(Object.entries(inputs).filter(([, input]) => input.value.trim())
-      .map(([name, { value }]) => [name, lists.includes(name) ? value.split(/[\s,]+/).filter(Boolean) : value])),
+    read: () => readFilter(inputs),
+  };
+}
+
+// historyForm is like filterForm for a queue's history. The fields show local times, and the filter holds them in UTC.
+export function historyForm(query, ...buttons) {
+  const initial = (name) => query.getAll(name).join(' ');
+  const time = (name) => el('input', { type: 'datetime-local', step: 1, max: '9999-12-31T23:59:59', value: timestamp(initial(name)).replace(' ', 'T') });
+  const inputs = { text: bodyInput(initial('text')), id: text({ value: initial('id') }), from: time('from'), until: time('until'), outcome: anyOf(outcomes, initial('outcome')) };
+  return {
+    nodes: [
+      el('div', { class: 'tools' }, inputs.text, buttons),
+      el('div', { class: 'grid' }, field('IDs', inputs.id), field('Finished from', inputs.from), field('Finished before', inputs.until), field('Outcome', inputs.outcome)),
+    ],
+    read: () => readFilter(inputs),
   };
 }

@@ -15,9 +15,25 @@ const maxBodyChars = 64 << 10; // longer bodies are truncated for display
 const maxPrettyChars = 1 << 20; // longer JSON bodies are not pretty-printed
 const columns = ['Message', 'State', 'Group', '#Receives', '#Age', '#Size', 'Expires'];
 
-export function messagesTab(name, app, queue, query) {
-  const list = table('Messages', columns);
-  const none = empty();
+export const messagesTab = (name, app, queue, query) => searchTab(name, app, queue, {
+  title: 'Messages', at: '', noun: ['message', 'messages'], columns,
+  nothing: 'The queue is empty. Publish a message, or see the Connect tab for the addresses for clients.',
+  total: (q) => q.stats.messages,
+  fingerprint: ({ stats }) => `${stats.enqueued} ${stats.messages} ${stats.in_flight}`,
+  makeRow: (m, refresh) => messageRow({ name, kind: queue.now.kind }, m, refresh),
+  makeForm: ({ submit, selection, describe, refresh }) => filterForm(query, submit,
+    button('Export', () => exportDialog(name, selection().filter, describe())), button('Import', () => importDialog(name, refresh))),
+  makeActions: (selection, refresh) => selectionActions(name, selection, refresh),
+});
+
+// searchTab is a tab that searches a queue or its history, and lets the user select what it finds.
+//   - at is the tab's part of the URL, and fixed holds the parameters that every search request has.
+//   - noun is the singular and plural for what is listed, and nothing is the text for an empty list.
+//   - total(q) and fingerprint(q) take the queue. The list is out of date once the fingerprint has changed.
+//   - makeRow returns a row's id, box, node and optional update(), and makeForm a form as in filter.js.
+export function searchTab(name, app, queue, { title, at, fixed, noun, columns: headings, nothing, total, fingerprint, makeRow, makeForm, makeActions }) {
+  const list = table(title, headings);
+  const none = empty(nothing);
   const failed = problem();
   const stale = el('p', { class: 'stale' });
   const status = el('span', { role: 'status' });
@@ -25,16 +41,14 @@ export function messagesTab(name, app, queue, query) {
   const cancel = button('Cancel', () => search.stop.abort());
   const more = button('Show more', () => find());
   const chosen = el('span');
-  const form = filterForm(query, el('button', { type: 'submit', class: 'main' }, 'Search'),
-    button('Export', () => exportDialog(name, selection().filter, describeSelection())), button('Import', () => importDialog(name, refresh)));
-  const actions = el('div', { class: 'selection tools' }, chosen, selectionActions(name, selection, refresh));
+  const form = makeForm({ submit: el('button', { type: 'submit', class: 'main' }, 'Search'), selection, describe: describeSelection, refresh });
+  const actions = el('div', { class: 'selection tools' }, chosen, makeActions(selection, refresh));
   let filter = form.read();
   let search = { rows: [] }; // the latest search; its cursor is undefined once it is complete
   let leave; // the signal that the user has left the page
   let seen; // the queue's counters when the search began; if they change, the list is out of date
 
   const filtered = () => Object.keys(filter).length > 0;
-  const fingerprint = ({ stats }) => `${stats.enqueued} ${stats.messages} ${stats.in_flight}`;
 
   // selection returns the checked messages, or else all that match. Their count is undefined while it is unknown.
   function selection() {
@@ -44,8 +58,8 @@ export function messagesTab(name, app, queue, query) {
   }
   function describeSelection() {
     const { all, count: n } = selection();
-    if (!all) return plural(n, 'selected message');
-    return filtered() ? 'all matching messages' : 'all messages';
+    if (!all) return plural(n, ...noun.map((word) => `selected ${word}`));
+    return filtered() ? `all matching ${noun[1]}` : `all ${noun[1]}`;
   }
 
   // find continues the search until it has another page of matches, and shows them as they arrive.
@@ -56,9 +70,9 @@ export function messagesTab(name, app, queue, query) {
     draw();
     try {
       while (s.cursor !== undefined && s.rows.length < goal) {
-        const page = await get(path('queues', name, 'messages'), { ...filter, after: s.cursor, limit: goal - s.rows.length }, AbortSignal.any([leave, s.stop.signal]));
+        const page = await get(path('queues', name, 'messages'), { ...filter, ...fixed, after: s.cursor, limit: goal - s.rows.length }, AbortSignal.any([leave, s.stop.signal]));
         if (s !== search) return;
-        const rows = page.messages.map((m) => messageRow({ name, kind: queue.now.kind }, m, refresh));
+        const rows = page.messages.map((m) => makeRow(m, refresh));
         list.body.append(...rows.map((r) => r.node));
         Object.assign(s, { rows: [...s.rows, ...rows], cursor: page.next, examined: s.examined + (page.examined ?? 0), damaged: s.damaged + (page.damaged ?? 0) });
         draw();
@@ -72,11 +86,11 @@ export function messagesTab(name, app, queue, query) {
 
   function draw() {
     const { rows, running, cursor, examined, damaged, error } = search;
-    const total = Math.max(queue.now.stats.messages, examined);
+    const all = Math.max(total(queue.now), examined);
     const complete = cursor === undefined;
-    const progress = complete ? `all ${plural(examined, 'message')}` : `${count(examined)} of ${plural(total, 'message')}`;
+    const progress = complete ? `all ${plural(examined, ...noun)}` : `${count(examined)} of ${plural(all, ...noun)}`;
     setText(status, filtered() && (examined || !error) ? `${plural(rows.length, 'match', 'matches')} in ${progress}${complete || running ? '' : ' examined so far'}.` : '');
-    set(bar, 'max', Math.max(total, 1));
+    set(bar, 'max', Math.max(all, 1));
     set(bar, 'value', examined);
     bar.hidden = cancel.hidden = !running || !filtered();
     more.hidden = running || complete || (!!error && !examined);
@@ -86,7 +100,7 @@ export function messagesTab(name, app, queue, query) {
     none.hidden = rows.length > 0 || !complete || filtered() || damaged > 0;
     actions.hidden = !rows.length || (selection().all && !filtered());
     setText(chosen, `With ${describeSelection()}:`);
-    for (const r of rows) r.update();
+    for (const r of rows) r.update?.();
   }
 
   function restart() {
@@ -104,14 +118,13 @@ export function messagesTab(name, app, queue, query) {
   function submit(e) {
     e.preventDefault();
     filter = form.read();
-    history.replaceState(null, '', queueHash(name) + queryString(filter));
+    history.replaceState(null, '', queueHash(name, at) + queryString(filter));
     if (leave) restart();
   }
   queue.reload = refresh;
-  setText(none, 'The queue is empty. Publish a message, or see the Connect tab for the addresses for clients.');
   list.body.addEventListener('change', draw);
   return {
-    node: el('section', {}, el('h2', { class: 'hidden' }, 'Messages'), el('form', { role: 'search', onsubmit: submit }, form.nodes),
+    node: el('section', {}, el('h2', { class: 'hidden' }, title), el('form', { role: 'search', onsubmit: submit }, form.nodes),
       el('p', { class: 'tools' }, status, bar, cancel), failed.node, stale, actions, list.node, none, el('p', { class: 'pages' }, more)),
     async poll(signal, q) {
       leave = signal;
@@ -147,23 +160,29 @@ export function previewText({ body: text = '', body_base64: binary, entries }) {
   return (entries?.replaceAll('\n', ', ') ?? snsPayload(text) ?? text).slice(0, 200).replace(/\s+/g, ' ') || 'no body';
 }
 
-function messageRow(queue, m, refresh) {
-  const text = m.body ?? '';
-  const size = m.body_base64 ? atob(m.body_base64).length : new Blob([text]).size;
+// selectableRow creates a row of a searchTab. Its first cell has a check box, and a button that unfolds makeDetails().
+export function selectableRow(id, preview, cells, headings, makeDetails) {
   let details = null;
   const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick() {
     if (details) details.remove();
-    details = details ? null : el('tr', { class: 'details' }, el('td', { colspan: columns.length }, message(queue, m, refresh)));
+    details = details ? null : el('tr', { class: 'details' }, el('td', { colspan: headings.length }, makeDetails()));
     if (details) r.node.after(details);
     open.setAttribute('aria-expanded', String(!!details));
-  } }, previewText(m));
-  const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${m.id}` });
-  const r = row([el('div', { class: 'pick' }, box, open), '', m.group ?? '', count(m.receives), '', bytes(size), timestamp(m.expires_at) || 'never'], columns);
-  return { id: m.id, box, node: r.node, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
+  } }, preview);
+  const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${id}` });
+  const r = row([el('div', { class: 'pick' }, box, open), ...cells], headings);
+  return { ...r, id, box };
 }
 
-// message renders a message's details and action buttons. A retained message belongs to no queue: pass null as the
-// queue, and the buttons are left out.
+function messageRow(queue, m, refresh) {
+  const size = m.body_base64 ? atob(m.body_base64).length : new Blob([m.body ?? '']).size;
+  const cells = ['', m.group ?? '', count(m.receives), '', bytes(size), timestamp(m.expires_at) || 'never'];
+  const r = selectableRow(m.id, previewText(m), cells, columns, () => message(queue, m, refresh));
+  return { ...r, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
+}
+
+// message renders a message's details and action buttons. A retained message or a history entry is in no queue: pass
+// null as the queue, and the buttons are left out.
 export function message(queue, m, refresh) {
   const properties = [
     ['ID', m.id], ['Sequence', m.sequence === '0' ? '' : m.sequence], ['Published', timestamp(m.enqueued_at)], ['Expires', timestamp(m.expires_at)],
@@ -172,7 +191,7 @@ export function message(queue, m, refresh) {
     ['Dead letter', m.dead_letter && [`${m.dead_letter.reason.replace('_', ' ')}, `, timestamp(m.dead_letter.at), ', from ', queueLink(m.dead_letter.source)]],
   ].filter(([, v]) => v !== undefined && v !== '');
   return el('div', { class: 'message' },
-    body(m),
+    !m.finished?.content_dropped && body(m),
     el('dl', { class: 'properties' }, properties.map(([k, v]) => [el('dt', {}, k), el('dd', {}, v)])),
     m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, a.name), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
     queue && el('div', { class: 'buttons' },

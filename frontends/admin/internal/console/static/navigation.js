@@ -27,6 +27,7 @@ const sections = [
     tab('users/permissions', 'Permissions', isAdmin),
     tab('users/quotas', 'Quotas'),
     tab('policies', 'Policies'),
+    tab('schedules', 'Schedules'),
     tab('bridges', 'Bridges', (node) => node.bridge?.enabled),
     tab('backups', 'Backups', (node) => node.backups),
   ] },

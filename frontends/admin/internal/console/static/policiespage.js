@@ -58,7 +58,7 @@ function edit(app, p) {
     fields: [!p.name && field('Name', name), field('Pattern', match, 'Such as orders.> for queues, or sensors/# for topics.'),
       field('Applies to', applyTo, 'Optional. Some of: queues, standard, auto-created, topics, durable, non-durable, temporary.'),
       field('Order', order, 'A lower number takes precedence.'),
-      field('Settings', settings, 'One NAME=VALUE per line, such as retention=14d or dead_letter.max_receives=5.')],
+      field('Settings', settings, 'One NAME=VALUE per line, such as retention=14d, history=7d, delivery_rate=50/s or dead_letter.max_receives=5.')],
     command: () => (name.value && keepsAll()
       ? cli('policy set', [name.value], { match: match.value, 'apply-to': commaList(applyTo.value).join(',') || (p.apply_to?.length ? null : ''), order: order.value, ...toFlags(entries()) }) : ''),
     send: () => saveEntry(path('policies', name.value), p, {

@@ -5,6 +5,7 @@ import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
 import { findingsPanel, producersTab } from './explain.js';
+import { historyTab } from './historytab.js';
 import { messagesTab } from './messagestab.js';
 import { tasksTab, moveDialog } from './taskstab.js';
 import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
@@ -13,10 +14,11 @@ import { settingsTab } from './settingstab.js';
 import { addressTable } from './connect.js';
 import { bindingsTab } from './topicspage.js';
 import { traceTab } from './trace.js';
-import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, shards } from './format.js';
+import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, plural, shards } from './format.js';
 
 const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }) },
+  { at: 'history', name: 'History', open: historyTab, needs: canReadMessages },
   { at: 'trace', name: 'Trace', open: (name) => (canReadMessages() ? traceTab(name) : { node: empty('Tracing requires the operator role.') }) },
   { at: 'charts', name: 'Charts', open: chartsTab },
   { at: 'settings', name: 'Settings', open: settingsTab },
@@ -31,12 +33,13 @@ export function queuePage(name, at = '', query, app) {
   const metrics = el('dl', { class: 'metrics' });
   const about = el('p', { class: 'about' });
   const incomplete = partialWarning();
-  const chosen = parts.find((p) => p.at === at) ?? parts[0];
+  const offered = parts.filter((p) => p.needs?.() ?? true);
+  const chosen = offered.find((p) => p.at === at) ?? offered[0];
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const findings = findingsPanel(queue);
   const pauseButton = button('Pause delivery', () => pause(queue, () => { queue.reload?.(); app.refresh(); }));
   const part = chosen.open(name, app, queue, query);
-  const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, parts.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
+  const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, offered.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
   const seen = {}; // a figure stays once it has appeared, to keep the page still
 
   async function poll(signal) {
@@ -89,8 +92,11 @@ function placementText({ placement: p }) {
 // depthSuffix formats the current message count for confirmation dialogs.
 const depthSuffix = ({ now }) => (now ? ` (${atLeast(now.stats, count(now.stats.messages))} now)` : '');
 
+// historyWarning tells the reader of a confirmation dialog that the queue's history is deleted too.
+const historyWarning = ({ now }) => (now?.history ? ` The queue's history (${plural(now.history.entries, 'entry', 'entries')} now) will be deleted too.` : '');
+
 const purge = (queue, refresh, { name } = queue) => dialog({
-  title: `Purge ${name}`, about: `All messages${depthSuffix(queue)} will be deleted, including those in flight. This cannot be undone.`,
+  title: `Purge ${name}`, about: `All messages${depthSuffix(queue)} will be deleted, including those in flight.${historyWarning(queue)} This cannot be undone.`,
   label: 'Purge messages', danger: true, typed: name,
   command: () => cli('queue purge', [name]),
   async run() {
@@ -115,7 +121,7 @@ function pause({ name, now }, refresh) {
 }
 
 const deleteQueue = (queue, { name } = queue) => dialog({
-  title: `Delete ${name}`, about: `The queue, its messages${depthSuffix(queue)} and its bindings will be deleted. This cannot be undone.`,
+  title: `Delete ${name}`, about: `The queue, its messages${depthSuffix(queue)} and its bindings will be deleted.${historyWarning(queue)} This cannot be undone.`,
   label: 'Delete', danger: true, typed: name,
   command: () => cli('queue rm', [name]),
   async run() {

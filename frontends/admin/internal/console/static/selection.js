@@ -28,6 +28,16 @@ export function messageActions(queue, m, refresh) {
     .map((verb) => button(`${verb} this message`, () => act(verb, queue, filter, refresh)));
 }
 
+// runTask starts a task, and returns it once it has ended or longestWait has passed.
+export async function runTask(tasks, body) {
+  let task = await request('POST', tasks, body);
+  for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
+    await new Promise((resolve) => { setTimeout(resolve, 50); });
+    task = (await get(tasks)).tasks.find(({ id }) => id === task.id) ?? task;
+  }
+  return task;
+}
+
 // act opens the dialog of an action. It shows the result of a dry run, which also finds a missing message early.
 function act(verb, queue, filter, refresh) {
   const tasks = path('queues', queue, 'tasks');
@@ -47,11 +57,7 @@ function act(verb, queue, filter, refresh) {
       // The count keeps the task from taking more messages than the dialog has announced.
       const body = { filter, ...(!partial && { count: matched }), delete: verb === 'Delete', ...(to && { destination: to.value }) };
       if (!body.delete) await confirmDiscards(tasks, body);
-      let task = await request('POST', tasks, body);
-      for (const until = Date.now() + longestWait; active(task) && Date.now() < until;) {
-        await new Promise((resolve) => { setTimeout(resolve, 50); });
-        task = (await get(tasks)).tasks.find(({ id }) => id === task.id) ?? task;
-      }
+      const task = await runTask(tasks, body);
       refresh();
       const done = `${messages(taken(task))} ${actions[verb].done}`;
       if (task.failure) throw new Error(`${done}, and then the task failed: ${failures[task.failure]}.`);

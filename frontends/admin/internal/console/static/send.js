@@ -8,7 +8,8 @@ import { publishResult } from './routing.js';
 
 // messageFields creates the form fields for a message, and functions that convert the fields to an API
 // request or CLI flags. If an existing message is passed as the second argument, it supplies the initial values.
-function messageFields(kind, copied = {}) {
+// The kind is that of the queue, or 'schedule' for the message of a schedule, which cannot have a delay.
+export function messageFields(kind, copied = {}) {
   const body = el('textarea', { rows: 6, spellcheck: 'false' }, copied.body ?? '');
   const initialBody = body.value; // may differ from copied.body, because the browser normalizes line endings
   // Binary and multiline attributes cannot be edited here, so they are copied unchanged.
@@ -24,7 +25,7 @@ function messageFields(kind, copied = {}) {
   const dedup = text();
   const priority = el('input', { type: 'number', min: 0, max: 9, value: copied.priority ?? 4 });
   const fields = [field('Body', body), field('Attributes', attributes, `One NAME=VALUE per line.${kept.length ? ` Copied unchanged: ${kept.map((a) => a.name).join(', ')}.` : ''}`)];
-  if (kind !== 'fifo') fields.push(field('Delay', delay, 'For example, 30s or 1h30m. Defaults to the delay of the queue.'));
+  if (kind !== 'fifo' && kind !== 'schedule') fields.push(field('Delay', delay, 'For example, 30s or 1h30m. Defaults to the delay of the queue.'));
   fields.push(field('Group', group, kind === 'fifo' ? 'Messages in the same group are received in order.' : ''));
   if (kind === 'fifo') fields.push(field('Deduplication ID', dedup, 'Messages with the same ID are dropped for five minutes. Defaults to a hash of the body if content-based deduplication is on.'));
   if (kind === 'priority') fields.push(field('Priority', priority));

@@ -11,6 +11,8 @@ const edited = [
   { key: 'visibility_timeout', flag: 'visibility-timeout', label: 'Visibility timeout', detail: 'How long a received message is hidden.' },
   { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.' },
   { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 4d, or unlimited.' },
+  { key: 'history', flag: 'history', label: 'History', detail: 'How long finished messages are kept for search and replay, such as 7d; 0s: off.' },
+  { key: 'delivery_rate', flag: 'delivery-rate', label: 'Delivery rate', detail: 'For all consumers together, such as 50/s, 600/m or 100/h; empty: no limit.' },
   { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.' },
   { key: 'idle_expiry', flag: 'idle-expiry', label: 'Idle expiry', detail: 'Delete the queue after it is unused for this long; unlimited: never.' },
   { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber; empty: the protocol limit. 0 turns prefetching off.' },

@@ -1,4 +1,4 @@
-// The Tasks tab lists tasks that move messages to another queue, redrive them to their source queues or delete them.
+// The Tasks tab lists tasks that move messages to another queue, redrive, replay or delete them.
 
 import { request, get, path } from './api.js';
 import { confirmDiscards } from './discards.js';
@@ -36,18 +36,19 @@ function taskRow(queue, m, app, failed) {
     cancel.disabled = true;
     try {
       const progress = await request('DELETE', path('queues', queue, 'tasks', m.id));
-      notice(`Task canceled; ${count(taken(progress))} messages were ${m.action === 'delete' ? 'deleted' : 'moved'}. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
+      notice(`Task canceled; ${count(taken(progress))} messages were ${{ delete: 'deleted', replay: 'replayed' }[m.action] ?? 'moved'}. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
       app.refresh();
     } catch (err) {
       cancel.disabled = false;
       failed.setText(err);
     }
   }, 'needs-operator');
-  const r = row(['', m.destination ? el('span', {}, 'move to ', queueLink(m.destination)) : m.action, '', bar, '', cancel], columns);
+  const action = m.history && m.action === 'delete' ? 'erase from the history' : m.action;
+  const r = row(['', m.destination ? el('span', {}, `${action} to `, queueLink(m.destination)) : action, '', bar, '', cancel], columns);
   return { node: r.node, update(next) {
     r.setText(0, `${age(next.started_at)} ago`);
     const done = next.state === 'completed';
-    r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : next.skipped ? `${next.state}; skipped ${count(next.skipped)} without a source queue` : next.state);
+    r.setText(2, next.failure ? `failed: ${failures[next.failure] ?? next.failure}` : next.skipped ? `${next.state}; skipped ${count(next.skipped)} without ${m.history ? 'content' : 'a source queue'}` : next.state);
     // The number of matches of a filter is known only at the end.
     const [value, max] = next.filtered ? [next.examined ?? 0, next.to_examine ?? 0] : [taken(next), next.total];
     set(bar, 'max', Math.max(max, value, 1));

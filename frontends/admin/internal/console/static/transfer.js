@@ -15,8 +15,9 @@ const progressLine = () => el('p', { role: 'status', class: 'about' });
 // exportDialog downloads the messages that match a filter. It saves nothing unless it has read them all.
 export function exportDialog(name, filter, what) {
   const progress = progressLine();
+  const rest = filter.history ? 'The entries stay in the history.' : 'The messages stay in the queue. Expired messages are left out unless you search for that state.';
   dialog({
-    title: `Export from ${name}`, about: `Downloads ${what} with all properties. The messages stay in the queue. Expired messages are left out unless you search for that state.`,
+    title: `Export from ${name}`, about: `Downloads ${what} with all properties. ${rest}`,
     label: 'Download', fields: [progress],
     command: () => `${cli('queue export', [name], filterFlags(filter))} > messages.jsonl`,
     async run() {
