@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -43,8 +44,8 @@ func checkRate(m *member, queue, rate string, want bool) error {
 	if err := m.adminRequest(http.MethodGet, "/api/v1/queues/"+queue, statusTimeout, &q); err != nil {
 		return err
 	}
-	if strings.Contains(fmt.Sprint(q), rate) != want {
-		return fmt.Errorf("queue %s is %v; want the rate %s: %t", queue, q, rate, want)
+	if effective := fmt.Sprint(q["effective_settings"]); strings.Contains(effective, rate) != want {
+		return fmt.Errorf("queue %s has the settings %s; want the rate %s: %t", queue, effective, rate, want)
 	}
 	return nil
 }
@@ -191,6 +192,13 @@ func (u formatUpgrade) testEmbedded(t *testing.T) {
 	}
 
 	retry(t, "wait for a healthy cluster", tc.health)
+	restartWith(tc.b, u.current)
+	retry(t, "wait for a healthy cluster", tc.health)
+	tc.b.stop()
+	tc.b.binary = u.old
+	tc.b.requireStartFails("in format 4") // the embedded log is converted at once, so this node cannot be rolled back
+	tc.b.binary = u.current
+	tc.b.start()
 	upgrade(tc.b)
 	tc.makePrimary(tc.b)
 	retry(t, "wait for the declared queue", func() error { return checkRate(tc.b, "limited.fifo", "5/s", false) })
@@ -275,10 +283,11 @@ func (u formatUpgrade) testShards(t *testing.T) {
 	u.requireRefused(t, other.b.admin, "shard 0 runs an earlier version")
 	requireTimesRefused := func(m *member, queue string) {
 		t.Helper()
-		const reason = "runs an earlier version"
+		// A request that is relayed to the admin API of the old version fails there.
+		reason := regexp.MustCompile("runs an earlier version|unknown object member name at /filter/until")
 		for _, command := range [][]string{{"search"}, {"rm-message", "--yes"}} {
 			args := slices.Concat([]string{"queue"}, command, []string{queue, "--until", "2020-01-01T00:00:00Z"})
-			if out, err := runWith(t, u.current, m.admin, args...); err == nil || !strings.Contains(out, reason) {
+			if out, err := runWith(t, u.current, m.admin, args...); err == nil || !reason.MatchString(out) {
 				t.Fatalf("%q: got the error %v and the output %q, want a refusal because %s", args, err, out, reason)
 			}
 		}
