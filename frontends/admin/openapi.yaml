@@ -38,7 +38,7 @@ components:
         application/json:
           schema:
             $ref: "#/components/schemas/ErrorResponse"
-      description: A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task, no_move_target, no_backup and no_cluster.
+      description: A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task, no_move_target, no_schedule, no_backup and no_cluster.
     OverLimit:
       content:
         application/json:
@@ -1088,6 +1088,10 @@ components:
           description: The values whose origin is default become the defaults of the new queue.
           nullable: true
           type: object
+        history:
+          description: Ignored.
+          nullable: true
+          type: object
         internal:
           description: Ignored.
           nullable: true
@@ -1202,7 +1206,7 @@ components:
       - queues
       type: object
     DefinitionsFile:
-      description: Everything but messages and secrets.
+      description: Everything but secrets and queued messages.
       properties:
         access_keys:
           description: Their IDs.
@@ -1240,6 +1244,11 @@ components:
         quotas:
           items:
             $ref: "#/components/schemas/Quota"
+          type: array
+        schedules:
+          description: The named schedules, with their messages.
+          items:
+            $ref: "#/components/schemas/ScheduleDefinition"
           type: array
         users:
           items:
@@ -1439,6 +1448,8 @@ components:
         expires_at:
           format: date-time
           type: string
+        finished:
+          $ref: "#/components/schemas/Finished"
         group:
           $ref: "#/components/schemas/RawText"
         id:
@@ -1528,7 +1539,7 @@ components:
           description: What to do.
           type: string
         code:
-          description: A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing, rule_stopped, paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer, consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory, in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.
+          description: A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing, rule_stopped, paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer, consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory, in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, delivery_rate, setting_skipped, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.
           example: group_blocked
           type: string
         command:
@@ -1544,6 +1555,34 @@ components:
       - code
       - text
       type: object
+    Finished:
+      description: How a message left its queue. Only the entries of a history have it.
+      properties:
+        at:
+          format: date-time
+          type: string
+        attempts:
+          description: How often the message was delivered.
+          format: int64
+          type: integer
+        by:
+          description: The consumer, if there was one.
+          type: string
+        content_dropped:
+          description: The history did not keep the content, so the message cannot be replayed or imported.
+          type: boolean
+        outcome:
+          enum:
+          - acknowledged
+          - dead_lettered
+          - expired
+          - discarded
+          type: string
+      required:
+      - at
+      - outcome
+      - attempts
+      type: object
     HandoverRequest:
       additionalProperties: false
       description: The target of a handover.
@@ -1552,6 +1591,23 @@ components:
           description: Name of the new primary. If omitted, any standby may be chosen.
           nullable: true
           type: string
+      type: object
+    HistoryStats:
+      description: The size of a queue's history. Absent if the queue keeps no history and has no entries left.
+      properties:
+        bytes:
+          format: int64
+          type: integer
+        entries:
+          format: int64
+          type: integer
+        oldest:
+          description: When the message of the oldest entry was finished.
+          format: date-time
+          type: string
+      required:
+      - entries
+      - bytes
       type: object
     Identity:
       description: The identity of the client.
@@ -1747,6 +1803,8 @@ components:
           description: The end of the TTL or of the queue's retention, whichever is first.
           format: date-time
           type: string
+        finished:
+          $ref: "#/components/schemas/Finished"
         first_received:
           format: date-time
           type: string
@@ -1813,6 +1871,10 @@ components:
         cause:
           nullable: true
           type: string
+        from:
+          format: date-time
+          nullable: true
+          type: string
         group:
           nullable: true
           type: string
@@ -1830,6 +1892,16 @@ components:
           nullable: true
           pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
           type: string
+        outcome:
+          items:
+            enum:
+            - acknowledged
+            - dead_lettered
+            - expired
+            - discarded
+            type: string
+          nullable: true
+          type: array
         selector:
           nullable: true
           type: string
@@ -1850,6 +1922,10 @@ components:
           nullable: true
           type: array
         text:
+          nullable: true
+          type: string
+        until:
+          format: date-time
           nullable: true
           type: string
       type: object
@@ -2396,6 +2472,8 @@ components:
           allOf:
           - $ref: "#/components/schemas/QueueSettings"
           description: The values in effect, including those of policies and the defaults.
+        history:
+          $ref: "#/components/schemas/HistoryStats"
         internal:
           description: The queue belongs to a session or subscription.
           type: boolean
@@ -2608,6 +2686,9 @@ components:
           description: Delivery delay for new messages (default 0s). Must be between 0s and 365d.
           example: 10s
           type: string
+        delivery_rate:
+          description: Maximum rate of deliveries to all consumers together, such as 50/s, 600/m or 100/h (default unlimited).
+          type: string
         delivery_records:
           description: With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait.
           enum:
@@ -2619,6 +2700,10 @@ components:
           type: boolean
         forward_to:
           description: A queue that receives the messages instead of this queue.
+          type: string
+        history:
+          description: How long to keep finished messages for search and replay (default 0s, which keeps none). All histories together use at most a third of the free space. Must be between 0s and 3650d.
+          example: 10s
           type: string
         idle_expiry:
           description: Delete the queue when it is empty and has been unused for this long (default unlimited). A durable subscription is deleted with its messages when it has been offline for this long. Must be between 1ms and 3650d, or unlimited.
@@ -2772,6 +2857,10 @@ components:
           example: 10s
           nullable: true
           type: string
+        delivery_rate:
+          description: Maximum rate of deliveries to all consumers together, such as 50/s, 600/m or 100/h (default unlimited).
+          nullable: true
+          type: string
         delivery_records:
           description: With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait.
           enum:
@@ -2786,6 +2875,11 @@ components:
           type: boolean
         forward_to:
           description: A queue that receives the messages instead of this queue.
+          nullable: true
+          type: string
+        history:
+          description: How long to keep finished messages for search and replay (default 0s, which keeps none). All histories together use at most a third of the free space. Must be between 0s and 3650d.
+          example: 10s
           nullable: true
           type: string
         idle_expiry:
@@ -3250,6 +3344,97 @@ components:
       required:
       - user
       type: object
+    Schedule:
+      description: A message that the broker sends repeatedly.
+      properties:
+        cron:
+          description: Absent if the schedule has a period.
+          type: string
+        message:
+          $ref: "#/components/schemas/NewMessage"
+        name:
+          description: For a client's schedule, the job ID.
+          type: string
+        next:
+          description: When the next run is due.
+          format: date-time
+          type: string
+        period:
+          description: Only a client's schedule can have one.
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        queue:
+          type: string
+        topic:
+          type: string
+        user:
+          description: Of the client that created the schedule with headers.
+          type: string
+        zone:
+          description: Absent for UTC.
+          type: string
+      required:
+      - name
+      - next
+      type: object
+    ScheduleDefinition:
+      description: A named schedule.
+      properties:
+        cron:
+          description: "Five fields: minute, hour, day of the month, month and day of the week."
+          minLength: 1
+          type: string
+        message:
+          $ref: "#/components/schemas/NewMessage"
+        name:
+          type: string
+        queue:
+          type: string
+        topic:
+          type: string
+        zone:
+          description: IANA time zone, such as Europe/Berlin. The default is UTC.
+          type: string
+      required:
+      - name
+      - cron
+      type: object
+    ScheduleList:
+      description: A page of schedules.
+      properties:
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        schedules:
+          items:
+            $ref: "#/components/schemas/Schedule"
+          type: array
+      required:
+      - schedules
+      type: object
+    ScheduleRequest:
+      additionalProperties: false
+      description: When and where to send a message. Set either queue or topic. The message cannot have a delay or a deduplication ID.
+      properties:
+        cron:
+          description: "Five fields: minute, hour, day of the month, month and day of the week."
+          minLength: 1
+          type: string
+        message:
+          $ref: "#/components/schemas/NewMessage"
+        queue:
+          nullable: true
+          type: string
+        topic:
+          nullable: true
+          type: string
+        zone:
+          description: IANA time zone, such as Europe/Berlin. The default is UTC.
+          nullable: true
+          type: string
+      required:
+      - cron
+      type: object
     Session:
       description: A persistent session or a durable subscription.
       properties:
@@ -3652,6 +3837,7 @@ components:
           - move
           - redrive
           - delete
+          - replay
           type: string
         deleted:
           description: Messages deleted so far.
@@ -3665,7 +3851,7 @@ components:
           format: int64
           type: integer
         expired:
-          description: Messages that expired instead of being moved.
+          description: Messages that expired, or left the history, before their turn.
           format: int64
           type: integer
         failure:
@@ -3681,17 +3867,20 @@ components:
         filtered:
           description: The task has a filter.
           type: boolean
+        history:
+          description: The task selects entries of the source's history.
+          type: boolean
         id:
           type: string
         moved:
-          description: Messages moved so far.
+          description: Messages moved or replayed so far.
           format: int64
           type: integer
         rate:
           description: Messages per second. Absent if unlimited.
           type: integer
         skipped:
-          description: Messages that have no source queue to return to.
+          description: Messages without a source queue, or entries without content.
           format: int64
           type: integer
         source:
@@ -3756,13 +3945,14 @@ components:
           - move
           - redrive
           - delete
+          - replay
           type: string
         deleted:
           description: Messages deleted so far.
           format: int64
           type: integer
         moved:
-          description: Messages moved so far.
+          description: Messages moved or replayed so far.
           format: int64
           type: integer
       required:
@@ -3794,6 +3984,10 @@ components:
           type: boolean
         filter:
           $ref: "#/components/schemas/MessageFilter"
+        history:
+          description: "Select entries of the queue's history. Needs a filter. Without delete, the task replays them: it sends copies to the destination, which defaults to the queue itself. Unless the filter has an id or an outcome, a replay takes only acknowledged messages."
+          nullable: true
+          type: boolean
         rate:
           description: Messages per second. The default is 0, which means unlimited.
           maximum: 500
@@ -4923,7 +5117,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Export everything but messages and secrets
+      summary: Export everything but secrets and queued messages
       tags:
       - definitions
       x-required-role: admin
@@ -5931,7 +6125,7 @@ paths:
       description: Deleting the internal queue of a persistent session also deletes the session. Requires the operator role.
       operationId: deleteQueue
       parameters:
-      - description: Fail with queue_not_empty if the queue has a message in any state. The check and the deletion are atomic. The status is 400 for an internal queue, or one with a partition outside shard 0.
+      - description: Fail with queue_not_empty if the queue has a message in any state or in its history. The check and the deletion are atomic. The status is 400 for an internal queue, or one with a partition outside shard 0.
         in: query
         name: if_empty
         schema:
@@ -5954,7 +6148,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Delete a queue with its messages and bindings
+      summary: Delete a queue with its messages, history and bindings
       tags:
       - queues
       x-required-role: operator
@@ -6257,6 +6451,36 @@ paths:
         name: cause
         schema:
           type: string
+      - description: The message was enqueued, or in a history finished, at or after this time.
+        in: query
+        name: from
+        schema:
+          format: date-time
+          type: string
+      - description: The message was enqueued, or in a history finished, before this time.
+        in: query
+        name: until
+        schema:
+          format: date-time
+          type: string
+      - description: Any of these outcomes. Requires history.
+        in: query
+        name: outcome
+        schema:
+          items:
+            enum:
+            - acknowledged
+            - dead_lettered
+            - expired
+            - discarded
+            type: string
+          type: array
+      - description: Apply the request to the history of the queue, and not to its messages.
+        in: query
+        name: history
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -6503,6 +6727,36 @@ paths:
         name: cause
         schema:
           type: string
+      - description: The message was enqueued, or in a history finished, at or after this time.
+        in: query
+        name: from
+        schema:
+          format: date-time
+          type: string
+      - description: The message was enqueued, or in a history finished, before this time.
+        in: query
+        name: until
+        schema:
+          format: date-time
+          type: string
+      - description: Any of these outcomes. Requires history.
+        in: query
+        name: outcome
+        schema:
+          items:
+            enum:
+            - acknowledged
+            - dead_lettered
+            - expired
+            - discarded
+            type: string
+          type: array
+      - description: Apply the request to the history of the queue, and not to its messages.
+        in: query
+        name: history
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -6677,6 +6931,13 @@ paths:
     post:
       description: Requires the operator role.
       operationId: purgeQueue
+      parameters:
+      - description: Apply the request to the history of the queue, and not to its messages.
+        in: query
+        name: history
+        schema:
+          default: false
+          type: boolean
       responses:
         "204":
           description: The messages were deleted.
@@ -6692,7 +6953,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Delete all messages in a queue
+      summary: Delete all messages in a queue, and its history
       tags:
       - queues
       x-required-role: operator
@@ -6918,7 +7179,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Start moving, redriving or deleting messages
+      summary: Start moving, redriving, replaying or deleting messages
       tags:
       - tasks
       x-required-role: operator
@@ -7279,6 +7540,131 @@ paths:
       tags:
       - monitoring
       x-required-role: monitor
+  /api/v1/schedules:
+    get:
+      description: Includes the schedules that clients have created with headers. Only operators see messages, and only those of named schedules. Requires the monitor role.
+      operationId: listSchedules
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ScheduleList"
+          description: A page of schedules, sorted by name.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List schedules
+      tags:
+      - schedules
+      x-required-role: monitor
+  /api/v1/schedules/{name}:
+    delete:
+      description: The messages of earlier runs stay in their queues. Requires the operator role.
+      operationId: deleteSchedule
+      responses:
+        "204":
+          description: The schedule was removed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a schedule
+      tags:
+      - schedules
+      x-required-role: operator
+    parameters:
+    - description: Name of the schedule, or the job ID of a client's schedule.
+      example: nightly-report
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    put:
+      description: Requires the operator role.
+      operationId: putSchedule
+      requestBody:
+        content:
+          application/json:
+            example:
+              cron: 30 2 * * *
+              message:
+                body: report
+              queue: orders
+              zone: Europe/Berlin
+            schema:
+              $ref: "#/components/schemas/ScheduleRequest"
+        required: true
+      responses:
+        "204":
+          description: The schedule was stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "422":
+          $ref: "#/components/responses/Rejected"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+        "507":
+          $ref: "#/components/responses/QueueFull"
+      summary: Create or replace a schedule
+      tags:
+      - schedules
+      x-required-role: operator
   /api/v1/sessions:
     get:
       description: Requires the monitor role.
@@ -8403,6 +8789,8 @@ tags:
   name: tasks
 - description: Topic bindings and retained messages.
   name: topics
+- description: Messages that are sent repeatedly.
+  name: schedules
 - description: Client connections and persistent sessions.
   name: clients
 - description: Users, access keys, permissions, quotas and policies, which all nodes share.
