@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core/inspect"
@@ -195,21 +196,68 @@ func (s *scheduler) paused(ctx context.Context, queue string, f func() error) er
 	}
 	lock := s.lockOf(queue)
 	select {
-	case lock <- struct{}{}:
+	case lock.held <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
+	case <-s.life.Draining: // the scheduler would not give the lock back
+		return ErrDraining
+	case <-s.life.Closing:
+		return ErrStopped
+	case <-s.life.Failed:
+		return s.life.Err()
 	}
-	defer s.wake(queue) // the scheduler may have skipped its turn
-	defer func() { <-lock }()
+	defer func() {
+		if lock.release() {
+			s.wake(queue)
+		}
+	}()
 	return f()
 }
 
-// lockOf returns a channel that holds a value while the schedules of a queue run or are paused.
-func (s *scheduler) lockOf(queue string) chan struct{} {
+func (s *scheduler) lockOf(queue string) *scheduleLock {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.locks[queue] == nil {
-		s.locks[queue] = make(chan struct{}, 1)
+		s.locks[queue] = &scheduleLock{held: make(chan struct{}, 1)}
 	}
 	return s.locks[queue]
+}
+
+// scheduleLock is held while the schedules of a queue run or are paused. The scheduler cannot wait for it, because it serves
+// other queues too. If it has missed a turn, it gets the lock next, so that a series of pauses cannot keep it out.
+type scheduleLock struct {
+	held chan struct{} // holds a value while the lock is taken
+
+	mu         sync.Mutex
+	wanted     bool // the scheduler has missed a turn
+	handedOver bool // the lock is held for the scheduler's next turn
+}
+
+// tryAcquire reports whether the scheduler has got the lock.
+func (l *scheduleLock) tryAcquire() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.handedOver {
+		l.handedOver = false
+		return true
+	}
+	select {
+	case l.held <- struct{}{}:
+		return true
+	default:
+		l.wanted = true
+		return false
+	}
+}
+
+// release reports whether it has handed the lock over to the scheduler, which the caller must then wake.
+func (l *scheduleLock) release() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.handedOver = l.wanted
+	l.wanted = false
+	if !l.handedOver {
+		<-l.held
+	}
+	return l.handedOver
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -336,5 +337,28 @@ func TestSchedulesWaitForTheUpgrade(t *testing.T) {
 	tune := func(o *core.Options) { o.CheckUpgraded = func() error { return errors.New("node 2 is old") } }
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.fails(addSchedule(n.as("operator"), everySecond("j", "q"), core.Message{}), core.ErrUpgradePending)
+	})
+}
+
+func TestRemovalsDoNotStarveOtherSchedules(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
+		n.ok(addSchedule(n.as("ann"), everySecond("j", "a-1"), core.Message{Delay: time.Second / 2}))
+		n.gate.slow(20 * time.Millisecond)
+		var threads sync.WaitGroup
+		end := time.Now().Add(5 * time.Second)
+		for i := range 4 {
+			threads.Go(func() {
+				for s := everySecond(fmt.Sprint(i), "a-1"); time.Now().Before(end); {
+					err := addSchedule(n.as("ann"), s, core.Message{Delay: time.Hour})
+					if err := errors.Join(err, n.as("ann").RemoveSchedule(t.Context(), s.Name)); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		defer threads.Wait()
+		n.after(time.Until(end), "a-1", 5)
 	})
 }
