@@ -28,6 +28,8 @@ const (
 	// repeatAttribute names the system attribute that holds a storedSchedule.
 	repeatAttribute = "schedule"
 	maxSchedules    = 10_000 // per user; removing one scans them all
+	// minDeniedGap slows down a schedule whose runs are discarded. Each still writes a successor, which no quota limits.
+	minDeniedGap = time.Second
 
 	// ScheduleHeader is the user attribute in which each run carries the name of its schedule. The name is ActiveMQ's.
 	ScheduleHeader = "scheduledJobId"
@@ -182,7 +184,8 @@ func (l *queueOpsList) addSchedule(q *queue, m *Message, op *scheduleOp, now int
 }
 
 // AddSchedule makes the transaction store a schedule for m. Several may have the same name, and are then removed together.
-// Interceptors see m once, and not its runs. The message must not be modified before Commit.
+// Interceptors see m once. A [Validator] also sees each run, and delays it by rejecting it. The message must not be modified
+// before Commit.
 //
 // It fails with ErrCrossShard unless the client and the queue are on the home shard, and with ErrUpgradePending during an
 // upgrade. The commit fails with ErrQuota if the user has too many schedules.
@@ -345,12 +348,15 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 	}
 	tx := by.Begin()
 	denied := by.auditDenial(stored.checkRun(by)) != nil
+	after := by.engine.clock.Now()
 	var err error
-	if !denied {
+	if denied {
+		after += minDeniedGap.Milliseconds() - 1
+	} else {
 		err = stored.addRun(tx, m)
 	}
 	if err == nil {
-		err = stored.commitSuccessor(tx, queue, d, m)
+		err = stored.commitSuccessor(tx, queue, d, m, after)
 	}
 	switch {
 	case errors.Is(err, ErrNotHeld): // the schedule has been replaced or removed
@@ -367,9 +373,24 @@ func (s *Schedule) checkRun(creator *Client) error {
 	return checkDue(&TopicPublish{Topic: s.Topic, sentTo: s.Queue, by: creator})
 }
 
+// validateRun applies the current rules of each [Validator]. Otherwise an older schedule could evade them forever.
+func (s *Schedule) validateRun(creator *Client, run Message) error {
+	e := creator.engine
+	to := &Target{Queue: s.Queue, Topic: s.Topic, Retain: s.Retain}
+	if err := creator.runInterceptors(e.life.Hooks, e.hooks.validators, to, new(run)); err != nil {
+		return err
+	}
+	p := s.topicPublish(run)
+	p.by = creator
+	return creator.validateCopies(p, p.Messages)
+}
+
 // addRun adds the next run to the empty transaction tx.
 func (s *storedSchedule) addRun(tx *Tx, m Message) error {
 	run := s.runOf(m)
+	if err := s.validateRun(tx.client, run); err != nil {
+		return err
+	}
 	if s.Topic != "" {
 		tx.copies++
 		return tx.add(txOp{topic: new(s.topicPublish(run))}, 1)
@@ -386,10 +407,11 @@ func (s *storedSchedule) addRun(tx *Tx, m Message) error {
 }
 
 // commitSuccessor commits tx together with the replacement of the delivery d by the next run's message, if there is one.
-func (s *storedSchedule) commitSuccessor(tx *Tx, queue string, d *Delivery, m Message) error {
+// That run is the first after the given time, in Unix milliseconds.
+func (s *storedSchedule) commitSuccessor(tx *Tx, queue string, d *Delivery, m Message, after int64) error {
 	ops := []txOp{{queue: queue, settle: Settlement{Receipt: d.Receipt, Action: SettleDelete, mustHold: true}}}
 	if s.Cron != "" || s.Repeats != 0 {
-		due, err := s.nextRun(int64(d.Receipt.Ref.Place.N), tx.client.engine.clock.Now())
+		due, err := s.nextRun(int64(d.Receipt.Ref.Place.N), after)
 		if err != nil {
 			return err
 		}

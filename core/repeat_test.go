@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -361,4 +362,46 @@ func TestRemovalsDoNotStarveOtherSchedules(t *testing.T) {
 		defer threads.Wait()
 		n.after(time.Until(end), "a-1", 5)
 	})
+}
+
+func TestRevokingThePermissionSlowsAScheduleDown(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
+		s := core.Schedule{Name: "j", Queue: "a-1", Period: time.Millisecond, Repeats: -1}
+		n.ok(addSchedule(n.as("ann"), s, core.Message{Delay: time.Second}))
+		n.reload("user ann; queue read a-*")
+		n.after(3500*time.Millisecond, "a-1", 0)
+		n.discarded(discard.Denied, 3)
+	})
+}
+
+// switchedValidator rejects every message for the queue "a-1" while it is on.
+type switchedValidator struct{ on atomic.Bool }
+
+func (v *switchedValidator) Stricter(queue string, _ core.Target) bool { return queue == "a-1" }
+
+func (v *switchedValidator) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, _ *core.Message) error {
+	if v.on.Load() && to.Queue == "a-1" {
+		return errors.New("invalid body")
+	}
+	return nil
+}
+
+func TestRunsDoNotEvadeALaterValidation(t *testing.T) {
+	for _, s := range []core.Schedule{{Queue: "a-1"}, {Topic: "a/x"}} {
+		v := new(switchedValidator)
+		withUsers(t, func(o *core.Options) { o.Interceptors = []core.Interceptor{v} }, func(t *testing.T, n *aclNode) {
+			n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
+			n.bindAs("operator", "a/x", "a-1")
+			s.Name = "j"
+			s.Period = time.Hour
+			s.Repeats = -1
+			n.ok(addSchedule(n.as("ann"), s, core.Message{}))
+			n.after(30*time.Minute, "a-1", 1)
+			v.on.Store(true)
+			n.after(2*time.Hour, "a-1", 1)
+			v.on.Store(false)
+			n.after(time.Minute, "a-1", 2)
+		})
+	}
 }
