@@ -74,7 +74,7 @@ func (c *queueTable) removeUnused(q *queue) bool {
 	if q.refs.Load() > 0 {
 		return false
 	}
-	if q.historyOf == "" {
+	if q.engine.monitored(q.name) {
 		q.engine.meters.Unload(q.name, q.meter)
 	}
 	delete(c.demanded, q)

@@ -375,6 +375,20 @@ func TestRevokingThePermissionSlowsAScheduleDown(t *testing.T) {
 	})
 }
 
+func TestTotalsCountRunsButNotSchedules(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.putSchedule(core.Schedule{Name: "nightly", Queue: "q", Cron: "30 2 * * *"}, "")
+		n.after(oneDay, "q", 1)
+		for range 2 {
+			totals, err := n.engine.Survey(t.Context(), func(core.Activity) {})
+			if err != nil || totals.Messages != 1 || totals.Enqueued != 1 {
+				t.Errorf("the totals are %+v (%v), want one message", totals, err)
+			}
+			n.restart()
+		}
+	})
+}
+
 // switchedValidator rejects every message for the queue "a-1" while it is on.
 type switchedValidator struct{ on atomic.Bool }
 

@@ -296,6 +296,9 @@ func maxIdleMeters(bindingBytes int64) int {
 	return int(cmp.Or(bindingBytes, unlimited) / offlineQueueBytes)
 }
 
+// monitored reports whether a queue is in the meter table. Histories and schedules are not messages that wait for a consumer.
+func (e *Engine) monitored(name string) bool { return !e.isHistory(name) && !isRepeatQueue(name) }
+
 // scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
 // failure, the next call resumes the scan.
 func (e *Engine) scanMeters(ctx context.Context) error {
@@ -324,7 +327,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 	defer e.queues.loadMu.Unlock()
 	_, known := e.meters.Counters(name)
 	var qid QID
-	if q := e.queues.get(name); !known && !e.isHistory(name) && (q == nil || !q.isDeleted()) {
+	if q := e.queues.get(name); !known && e.monitored(name) && (q == nil || !q.isDeleted()) {
 		// Look up the name again, because the queue may have been deleted since its name was listed.
 		if qid, err = e.store.QueueID(name); err != nil {
 			return err
@@ -377,7 +380,7 @@ func (e *Engine) SurveyRange(ctx context.Context, after, last string, visit func
 	err := record.WalkNames(e.store, after, last, func(name string, qid QID) error {
 		if a, known, empty := e.meters.Activity(name); known {
 			visit(a)
-		} else if !empty && !e.isHistory(name) {
+		} else if !empty && e.monitored(name) {
 			st, _ := record.ReadQueueState(e.store, qid) // a queue that cannot be read is reported when it is used
 			largest = max(largest, st.Messages)
 			visit(Activity{Name: name, Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt})
