@@ -72,7 +72,15 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 
 // Schedules returns the schedules of the client's user, or for an operator those of all users, sorted by name.
 func (c *Client) Schedules(ctx context.Context) (all []NamedSchedule, _ error) {
-	err := c.eachRepeatQueue(ctx, func(queue string) error {
+	err := c.VisitSchedules(ctx, func(s NamedSchedule) { all = append(all, s) })
+	slices.SortStableFunc(all, func(a, b NamedSchedule) int { return cmp.Compare(a.Name, b.Name) })
+	return all, err
+}
+
+// VisitSchedules is like Schedules, but keeps none in memory and has no order. The visit function delays runs, so it must
+// be fast.
+func (c *Client) VisitSchedules(ctx context.Context, visit func(NamedSchedule)) error {
+	return c.eachRepeatQueue(ctx, func(queue string) error {
 		return c.engine.visitSchedules(ctx, queue, "", func(p *Peeked, s *storedSchedule, m Message) error {
 			named := NamedSchedule{Schedule: s.Schedule, Next: int64(p.Place.N), ByClient: s.by != nil}
 			if named.ByClient {
@@ -80,12 +88,10 @@ func (c *Client) Schedules(ctx context.Context) (all []NamedSchedule, _ error) {
 			} else {
 				named.Message = m
 			}
-			all = append(all, named)
+			visit(named)
 			return nil
 		})
 	})
-	slices.SortStableFunc(all, func(a, b NamedSchedule) int { return cmp.Compare(a.Name, b.Name) })
-	return all, err
 }
 
 // RemoveSchedule removes a schedule that [Client.Schedules] lists, or returns ErrNoSchedule. No run follows its return.

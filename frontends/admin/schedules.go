@@ -19,14 +19,10 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 	if err != nil {
 		return list, err
 	}
-	all, err := a.client.Schedules(r.Context())
-	if err != nil {
-		return list, err
-	}
 	reveal := s.revealContent(r)
-	for _, one := range all {
+	err = a.client.VisitSchedules(r.Context(), func(one core.NamedSchedule) {
 		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
-			continue
+			return
 		}
 		out := adminapi.Schedule{
 			Name: one.Name, Cron: one.Cron, Zone: one.Zone, Period: adminapi.Duration(one.Period),
@@ -36,7 +32,19 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 			out.Message = new(apiNewMessage(one.Message))
 		}
 		p.add(listKey{text: one.Name + " " + one.User}, out)
+		if out.Message != nil {
+			shortenSchedules(p)
+		}
+	})
+	if err != nil {
+		return list, err
 	}
+	list.Schedules, list.Next = p.page()
+	return list, nil
+}
+
+// shortenSchedules ends the page before the schedule whose body would take it over maxResponseBytes.
+func shortenSchedules(p *pager[adminapi.Schedule]) {
 	size := 0
 	for i, one := range p.items {
 		if m := one.Message; m != nil {
@@ -44,11 +52,11 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 		}
 		if i > 0 && size > maxResponseBytes {
 			p.limit = min(p.limit, i)
-			break
+			p.items = slices.Delete(p.items, i+1, len(p.items)) // frees their bodies
+			p.keys = p.keys[:i+1]
+			return
 		}
 	}
-	list.Schedules, list.Next = p.page()
-	return list, nil
 }
 
 func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (adminapi.None, error) {
