@@ -3,13 +3,16 @@ package core
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // LockQueue blocks all operations on an existing queue until the returned unlock function is called.
@@ -76,10 +79,16 @@ func Audit(e *Engine) error {
 	if !reflect.ValueOf(e.budget.NoDelays).IsZero() {
 		errs = append(errs, fmt.Errorf("the shared empty delayed lane was modified: %+v", e.budget.NoDelays))
 	}
+	sources := make(map[*queue]int32) // a loaded queue holds a reference to its history
+	for _, q := range e.queues.byName {
+		if w := q.history.Load(); w != nil {
+			sources[w.to]++
+		}
+	}
 	kept := int64(0)
 	for name, q := range e.queues.byName {
 		q.mu.Lock()
-		if n := q.refs.Load() - q.longPolls.Load(); n != 0 {
+		if n := q.refs.Load() - q.longPolls.Load() - sources[q]; n != 0 {
 			errs = append(errs, fmt.Errorf("queue %q: %d references are left", name, n))
 		}
 		if !q.deleted && q.loaded {
@@ -103,6 +112,7 @@ func Audit(e *Engine) error {
 		}
 		q.mu.Unlock()
 	}
+	errs = append(errs, e.auditHistories())
 	if n := e.budget.Cache.Used(); n != kept {
 		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the memory budget counts %d", kept, n))
 	}
@@ -110,6 +120,27 @@ func Audit(e *Engine) error {
 		errs = append(errs, fmt.Errorf("the lanes cache %d bytes of messages, but the limit is %d", kept, limit))
 	}
 	return errors.Join(errs...)
+}
+
+// auditHistories compares the table of histories with the store.
+func (e *Engine) auditHistories() error {
+	stored := make(map[string]int64)
+	total := int64(0)
+	err := e.store.Names(settings.HistoryPrefix, "", func(name string, qid QID) bool {
+		if e.isHistory(name) {
+			st, _ := record.ReadQueueState(e.store, qid)
+			stored[strings.TrimPrefix(name, settings.HistoryPrefix)] = st.StoredBytes()
+			total += st.StoredBytes()
+		}
+		return true
+	})
+	t := &e.histories
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !maps.Equal(t.bytes, stored) || t.total.Load() != total {
+		return fmt.Errorf("the histories are counted as %v, %d bytes in all, but the store has %v", t.bytes, t.total.Load(), stored)
+	}
+	return err
 }
 
 func (q *queue) audit() (errs []error) {

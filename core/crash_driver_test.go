@@ -51,6 +51,9 @@ type crashDriver struct {
 	owners    []*core.Owner
 	selectors []*selector.Selector
 	tasks     []*task
+	replaying *core.MoveTask  // the replay that has not been checked yet, or nil
+	schedules []core.Schedule // those with a period
+	cronFrom  time.Time       // when the cron schedule is first due
 	restarts  int
 	// ranged is set once storage has deleted a key range. From then on, Metrics.MisusedDeletes can report misuse that
 	// did not happen, so the test no longer checks that metric.
@@ -105,7 +108,12 @@ func runCrash(o crashOptions) error {
 	if err := w.open(newLedger(), 0, nil); err != nil {
 		return err
 	}
+	for _, y := range slices.Concat(w.queues, w.subs) {
+		y.cfg.History = pick(rng, 0, 2*time.Minute, week, week)
+	}
 	w.declareAll()
+	w.declareSideQueue(replayQueue)
+	w.startCron()
 	for range o.ops {
 		if w.failed() != nil {
 			break
@@ -149,6 +157,7 @@ func newDriverQueues(rng *rand.Rand) []*driverQueue {
 	std, fifo, priority := base(settings.KindStandard), base(settings.KindFIFO), base(settings.KindPriority)
 	strict, small, short := std, std, std
 	strict.DeliveryRecords = settings.DeliveryRecordsSync
+	strict.DeliveryRate = pick(rng, "", "200/s")
 	small.MaxMessages, small.Overflow = 20, pick(rng, settings.OverflowDropOldest, settings.OverflowReject)
 	short.Retention = 3 * time.Minute
 	grouped := fifo
@@ -347,6 +356,12 @@ func (w *crashDriver) crash() {
 
 // startPendingOps starts several operations without waiting for them, so that the next crash can interrupt them.
 func (w *crashDriver) startPendingOps() {
+	if w.chance(50) {
+		w.replay()
+	}
+	if w.chance(50) {
+		w.repeat()
+	}
 	if w.chance(30) {
 		w.move(false)
 	}

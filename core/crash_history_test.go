@@ -52,6 +52,8 @@ type sentMessage struct {
 	// and each restart begins a new run. sessionRun is 0 if no session has received the message since it entered its
 	// current queue.
 	sessionRun int
+
+	acknowledgedAs core.Seq // the sequence number that the entry of its acknowledgement names, or 0
 }
 
 // heldLease is the driver's record of one delivery.

@@ -46,7 +46,7 @@ type ledgerMessage struct {
 	at      int64
 	expires int64
 	counted int64
-	copy    bool // published to a topic, so the same ID may appear in several queues
+	copy    bool // published to a topic or in a side queue, so the same ID may appear in several queues
 
 	shares  bool   // the body is stored in a body segment
 	whole   []byte // the message record with its shared body filled in
@@ -152,6 +152,7 @@ func (l *ledger) edit(e *change.Edit, term uint32) error {
 	case change.EditDropLane:
 		delete(s.lanes, e.Place)
 	case change.EditPutLaneEntry, change.EditDropLaneEntry: // core.Audit checks the lane index
+	case change.EditRaiseFormat: // the ledger does not model the format version
 	default:
 		return l.catalogEdit(s, e)
 	}
@@ -170,10 +171,11 @@ func (l *ledger) putMessage(s *ledgerQueue, e *change.Edit) error {
 	if err != nil {
 		return err
 	}
-	if at, ok := l.where[stored.ID]; ok && len(stored.Topic) == 0 {
+	isCopy := len(stored.Topic) > 0 || isSideQueue(s.name)
+	if at, ok := l.where[stored.ID]; ok && !isCopy {
 		return fmt.Errorf("message %v is stored twice; the first copy is at %v", stored.ID, at)
 	}
-	m := &ledgerMessage{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: len(stored.Topic) > 0}
+	m := &ledgerMessage{record: bytes.Clone(e.Value), whole: bytes.Clone(whole), id: stored.ID, at: stored.EnqueuedAt, expires: stored.ExpiresAt, counted: int64(len(stored.Body)), copy: isCopy}
 	for _, a := range sentAttributes(&stored) {
 		m.counted += int64(len(a.Name) + len(a.Type) + len(a.Value))
 	}
@@ -208,7 +210,9 @@ func (l *ledger) catalogEdit(s *ledgerQueue, e *change.Edit) (err error) {
 	case change.EditDropQueue:
 		s.record, s.state = nil, nil
 		for _, m := range s.bodies {
-			delete(l.where, m.id)
+			if !m.copy {
+				delete(l.where, m.id)
+			}
 		}
 	case change.EditPutName:
 		l.names[string(e.Key)] = e.QID

@@ -138,6 +138,9 @@ func movesOf(c *change.Change) (map[core.QID]*sourceMoves, error) {
 		if err != nil {
 			return nil, err
 		}
+		if task.History {
+			continue // see checkReplay
+		}
 		id, err := strconv.ParseUint(name[:16], 16, 64)
 		if err != nil {
 			return nil, err
@@ -163,21 +166,31 @@ func (m *sourceMoves) goesTo(target, origin string) bool {
 	return false
 }
 
-// checkCount checks that the tasks' Moved counters grew by the number of messages that the Change moved.
-func (m *sourceMoves) checkCount(before *ledger) error {
-	counted := int64(0)
+// progress returns how many messages the tasks say that the Change moves and deletes.
+func (m *sourceMoves) progress(before *ledger) (moved, deleted int64, _ error) {
 	for name, t := range m.tasks {
-		if t.Delete {
-			continue
-		}
-		counted += t.Moved
+		n := t.Moved
 		if old := before.records[name]; old != nil {
 			was, err := core.DecodeMoveTask(old)
 			if err != nil {
-				return err
+				return 0, 0, err
 			}
-			counted -= was.Moved
+			n -= was.Moved
 		}
+		if t.Delete {
+			deleted += n
+		} else {
+			moved += n
+		}
+	}
+	return moved, deleted, nil
+}
+
+// checkCount checks that the tasks' Moved counters grew by the number of messages that the Change moved.
+func (m *sourceMoves) checkCount(before *ledger) error {
+	counted, _, err := m.progress(before)
+	if err != nil {
+		return err
 	}
 	if counted != m.moved {
 		return fmt.Errorf("the Change moves %d messages, but the progress of tasks %+v accounts for %d", m.moved, m.tasks, counted)

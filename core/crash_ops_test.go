@@ -34,6 +34,8 @@ func (w *crashDriver) step() {
 		w.churn(w.anyQueue())
 	case n < 191:
 		w.move(w.chance(60))
+	case n < 200:
+		w.replay()
 	case n < 420:
 		w.operateTopics(w.chance(60))
 	default:
@@ -418,6 +420,9 @@ func (w *crashDriver) endQueue(y *driverQueue, purge, awaited bool) {
 		return
 	}
 	w.history.mayEnd(y.name)
+	if !purge {
+		w.history.mayEnd(settings.HistoryPrefix + y.name)
+	}
 	c := w.client
 	var err error
 	w.note("end %s purge=%t awaited=%t", y.name, purge, awaited)
@@ -443,11 +448,15 @@ func (w *crashDriver) ended(y *driverQueue, purge bool) {
 	y.exists, y.dedup = purge, nil
 	w.history.mu.Lock()
 	delete(w.history.endRequested, y.name)
+	delete(w.history.endRequested, settings.HistoryPrefix+y.name)
 	w.history.mu.Unlock()
 	w.tap.withLedgers(func(l, _ *ledger) {
 		qid, ok := l.names[y.name]
 		if ok != purge {
 			w.failf("the name %s maps to queue ID %d in storage; a purge must keep the name and a delete must remove it", y.name, qid)
+		}
+		if !purge && l.names[settings.HistoryPrefix+y.name] != 0 {
+			w.failf("the deleted queue %s has left its history behind", y.name)
 		}
 		for _, p := range w.history.order {
 			if h := p.newest(); h != nil && h.queue == y.name && h.receipt.Ref.QID != qid {

@@ -406,11 +406,13 @@ func (w *crashDriver) drainAll() {
 		w.tap.withLedgers(func(_, l *ledger) { left = len(l.where) })
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
+			w.purgeHistories()
 			time.Sleep(2 * time.Minute) // wait for the rate-limited background task that deletes unused data
 			w.checkReaped()
 			w.checkIdle(w.queues...)
 			w.checkTopics()
 			w.checkMovesEnd()
+			w.checkSchedules()
 			return
 		}
 	}

@@ -81,13 +81,21 @@ func (t *tap) take(c *change.Change) error {
 	if err != nil {
 		return err
 	}
+	names, err := t.head.queueNames(c)
+	if err != nil {
+		return err
+	}
+	if err := t.history.checkEntries(shown, t.head, names); err != nil {
+		return err
+	}
+	shown = withoutSideMessages(shown, names)
 	if err := t.history.justify(shown, t.head); err != nil {
 		return err
 	}
 	if err := t.history.checkFanOuts(shown, t.head, len(t.log)+1, t.term); err != nil {
 		return err
 	}
-	if err := t.history.checkShared(c); err != nil {
+	if err := t.history.checkShared(withoutSideMessages(c, names)); err != nil {
 		return err
 	}
 	delivered := t.head.delivered(c)

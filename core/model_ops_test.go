@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -28,10 +29,12 @@ func (r *modelRun) actions() map[string]func(*rapid.T) {
 		"declare": r.opDeclare, "configure": r.opConfigure, "purge": r.opPurge, "drop": r.opDrop,
 		"bind": r.opBind, "bind all": r.opBindAll, "unbind": r.opUnbind, "publish": r.opPublish, "publish 2": r.opPublish,
 		"select": r.opSelect, "tx": r.opTx, "session": r.opSession, "restart": r.opRestart,
+		"replay": r.opReplay, "task": r.opTask,
 		"trim": func(*rapid.T) {
 			core.Trim(r.n.engine)
 			for _, q := range r.queues {
 				q.cold = true // Trim may have evicted the queue from memory
+				q.deliveries = nil
 			}
 		},
 	}
@@ -77,6 +80,10 @@ func (r *modelRun) config(t *rapid.T, kind settings.QueueKind) settings.QueueCon
 	if rapid.IntRange(0, 3).Draw(t, "delivery_records") == 0 {
 		cfg.DeliveryRecords = settings.DeliveryRecordsSync
 	}
+	cfg.History = rapid.SampledFrom([]time.Duration{week, week, 0}).Draw(t, "history")
+	if r.p.pad == 0 && rapid.IntRange(0, 3).Draw(t, "paced") == 0 { // a backlog of large messages is slow to verify
+		cfg.DeliveryRate = rapid.SampledFrom([]string{"30/m", "3/s", "50/s"}).Draw(t, "rate")
+	}
 	return cfg
 }
 
@@ -115,7 +122,7 @@ func (r *modelRun) opConfigure(t *rapid.T) {
 		r.failf("configure %s: %v", q.name, err)
 	}
 	r.note("  %s: %+v", q.name, info.Config)
-	q.info = info
+	q.configured(info)
 }
 
 func (r *modelRun) opPurge(t *rapid.T) {
@@ -123,7 +130,12 @@ func (r *modelRun) opPurge(t *rapid.T) {
 	if rapid.IntRange(0, 3).Draw(t, "really") != 0 {
 		return
 	}
-	err := r.n.client.Purge(r.t.Context(), q.name)
+	client := r.n.client
+	byOperator := rapid.Bool().Draw(t, "by operator")
+	if byOperator {
+		client = r.operator()
+	}
+	err := client.Purge(r.t.Context(), q.name)
 	if !q.exists {
 		r.wantErr("purge", err, core.ErrNoQueue)
 		return
@@ -134,6 +146,9 @@ func (r *modelRun) opPurge(t *rapid.T) {
 		r.forgetReceipts(m)
 	}
 	r.clearQueue(q)
+	if byOperator {
+		clear(q.entries)
+	}
 	q.cold = false
 }
 
@@ -154,6 +169,8 @@ func (r *modelRun) opDrop(t *rapid.T) {
 		r.forgetReceipts(m)
 	}
 	r.clearQueue(q)
+	clear(q.entries)
+	q.deliveries = nil
 	q.exists = false
 }
 
@@ -175,6 +192,9 @@ func (r *modelRun) message(t *rapid.T, q *mQueue) core.Message {
 	}
 	if rapid.IntRange(0, 3).Draw(t, "delayed") == 0 && q.exists && !q.fifo() {
 		m.Delay = rapid.SampledFrom([]time.Duration{core.Immediately, 500 * time.Millisecond, 2500 * time.Millisecond, 7500 * time.Millisecond}).Draw(t, "delay")
+	}
+	if q.cfg().History != 0 && rapid.IntRange(0, 15).Draw(t, "large") == 15 { // a history makes this a shared body
+		m.Body = append(m.Body, bytes.Repeat([]byte("."), 4<<10)...)
 	}
 	if r.p.pad > 0 {
 		m.Attributes = []core.Attribute{{Name: "pad", Value: make([]byte, r.p.pad)}}

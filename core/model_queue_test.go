@@ -21,6 +21,11 @@ type mQueue struct {
 	cold   bool                  // the queue may have been reloaded from storage, so a receive may return a partial batch
 	// afterPoison tells for each selector whether its latest delivery may have been a poison message.
 	afterPoison map[string]bool
+
+	entries map[core.Seq]*mEntry // the history, by the sequence number of the message
+	// deliveries holds the times of the deliveries that the current delivery rate must space.
+	deliveries   []int64
+	lastDelivery int64
 }
 
 func (q *mQueue) cfg() *settings.QueueConfig { return &q.info.Config }
@@ -227,6 +232,9 @@ func (r *modelRun) deliverable(q *mQueue, sel *mSelector, now int64) []*mMessage
 		// The queue is about to drop messages to get back within its limit, so no message is certain to be available.
 		return nil
 	}
+	if q.mayBeOverRate(now) {
+		return nil
+	}
 	for _, m := range q.msgs {
 		if !sel.selects(m) || m.seq == 0 || !m.mustBeReady(now) || m.expired(now) || r.exhausted(m, now) {
 			continue
@@ -265,6 +273,7 @@ func (r *modelRun) remove(m *mMessage) {
 		r.failf("message %s is not in queue %s", m.body, m.q.name)
 	}
 	m.q.msgs = slices.Delete(m.q.msgs, i, i+1)
+	r.left[m.seq] = true
 	r.unindex(m)
 }
 
@@ -297,6 +306,7 @@ func (q *mQueue) insert(m *mMessage) {
 func (r *modelRun) clearQueue(q *mQueue) {
 	for _, m := range q.msgs {
 		r.unindex(m)
+		r.left[m.seq] = true
 	}
 	q.msgs, q.lanes = nil, false
 	q.dedup = make(map[string]mDedup)

@@ -23,7 +23,7 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 	// Decide whether the test can expect a full batch. A receive may return fewer messages than are ready if:
 	//   - it would have to read more from storage, as it does for delayed messages, or
 	//   - its first messages are redeliveries, which may turn out to have expired.
-	whole := alone && sel == nil && !q.cold && !r.p.paged && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
+	whole := alone && sel == nil && !q.cold && !r.p.paged && q.cfg().DeliveryRate == "" && !slices.ContainsFunc(q.msgs, func(m *mMessage) bool {
 		return m.mayBeReady(now) && (m.due != 0 || m.received)
 	})
 	var delivered []*mMessage
@@ -58,6 +58,7 @@ func (r *modelRun) received(q *mQueue, o *core.ReceiveOptions, owner *mOwner, go
 	}
 	for i, m := range delivered {
 		r.lease(m, o, owner, &got[i], now)
+		r.countDelivery(q, now)
 	}
 	if missing := min(o.Max, len(due)) - len(delivered); missing > 0 && (len(delivered) == 0 || whole) {
 		r.failf("receive with Max=%d from %s returned %d messages, but %d are available: %s; model queue: %+v", o.Max, q.name, len(delivered), len(due), due, q)
@@ -355,9 +356,8 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterReason, now int64) {
 	likeSQS := m.q.cfg().Retention > 0 && reason == core.DeadLetterMaxReceives && m.due-m.sentAt <= (15*time.Minute).Milliseconds()
 	m.renewed = m.renewed || to.cfg().Retention > 0 && !likeSQS
-	r.forgetReceipts(m)
 	from := m.q
-	r.remove(m)
+	r.finish(m, message.DeadLettered)
 	r.byID[m.id] = append(r.byID[m.id], m)
 	m.dead.Source, m.dead.Reason = from.name, reason
 	m.prior += m.state.Receives

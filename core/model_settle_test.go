@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -147,8 +148,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 	}
 	switch s.Action {
 	case core.SettleDelete:
-		r.forgetReceipts(m)
-		r.remove(m)
+		r.finish(m, message.Acknowledged)
 		return
 	case core.SettleReject:
 		r.rejected(m, now)
@@ -157,8 +157,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 		if d := r.dlqOf(m.q); d != nil {
 			r.deadLetter(m, d, core.DeadLetterRejected, now)
 		} else if m.q.cfg().Redelivery.DeadLetterQueue == "" {
-			r.forgetReceipts(m)
-			r.remove(m)
+			r.finish(m, message.Discarded)
 		} else {
 			m.requeue(now)
 		}
@@ -202,8 +201,7 @@ func (r *modelRun) rejected(m *mMessage, now int64) {
 		case d != nil:
 			r.deadLetter(m, d, core.DeadLetterMaxReceives, now)
 		case p.DeadLetterQueue == "":
-			r.forgetReceipts(m)
-			r.remove(m)
+			r.finish(m, message.Discarded)
 		default:
 			m.state.Failures = failures
 			m.requeue(now)
@@ -383,6 +381,7 @@ func (r *modelRun) reopened() {
 			continue
 		}
 		q.cold = true
+		q.deliveries = nil // the rate's state is not stored
 		for _, m := range q.msgs {
 			if m.status == mHidden {
 				m.status = mLeased // in storage, a message that was released with a delay looks like a leased message
@@ -460,10 +459,11 @@ func (r *modelRun) disablePolicies(q *mQueue) {
 	info, err := r.n.client.Configure(r.t.Context(), q.name, func(c *settings.QueueConfig) error {
 		c.Delay, c.Retention, c.Redelivery = 0, 0, settings.Redelivery{}
 		c.MaxMessages, c.MaxBytes = 0, 0
+		c.DeliveryRate = ""
 		return nil
 	})
 	r.wantErr("configure "+q.name, err, nil)
-	q.info = info
+	q.configured(info)
 }
 
 func (r *modelRun) deleteAll(q *mQueue, got []core.Delivery) {
@@ -476,8 +476,7 @@ func (r *modelRun) deleteAll(q *mQueue, got []core.Delivery) {
 	for i := range got {
 		r.wantErr("delete on "+q.name, errs[i], nil)
 		if m := q.bySeq(got[i].Seq); m != nil {
-			r.forgetReceipts(m)
-			r.remove(m)
+			r.finish(m, message.Acknowledged)
 		}
 	}
 }

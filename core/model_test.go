@@ -137,12 +137,14 @@ type modelRun struct {
 	owners     []*mOwner
 	waiters    []*mWaiter
 	gone       []mReceipt // receipts of deleted or moved messages
+	left       map[core.Seq]bool // the messages that the model has removed from their queues
 	log        []string
 	ended      bool
 }
 
 func newModelRun(t *rapid.T, p profile) *modelRun {
 	r := &modelRun{t: t, p: p, start: time.Now(), byID: make(map[core.MessageID][]*mMessage), retained: make(map[string]mRetained)}
+	r.left = make(map[core.Seq]bool)
 	r.n = &node{
 		t: t, fs: vfs.NewMem(),
 		tune: func(o *core.Options) {
@@ -152,6 +154,7 @@ func newModelRun(t *rapid.T, p profile) *modelRun {
 			}
 		},
 		opened: func(e *core.Engine) {
+			core.SetReplayWindow(e, 2)
 			if p.pagedGroups {
 				core.SetMaxLanes(e, 1)
 			}
@@ -162,7 +165,9 @@ func newModelRun(t *rapid.T, p profile) *modelRun {
 	}
 	r.n.open()
 	for _, name := range []string{"a", "b", "c", "d"} {
-		r.queues = append(r.queues, &mQueue{name: name, dedup: make(map[string]mDedup), afterPoison: make(map[string]bool)})
+		r.queues = append(r.queues, &mQueue{
+			name: name, dedup: make(map[string]mDedup), afterPoison: make(map[string]bool), entries: make(map[core.Seq]*mEntry),
+		})
 	}
 	return r
 }

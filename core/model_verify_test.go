@@ -81,8 +81,7 @@ func (r *modelRun) missing(m *mMessage, now int64) {
 	default:
 		r.failf("message %s disappeared at time %d, and the model finds no reason for that; model queue: %v", m.body, now, q)
 	}
-	r.forgetReceipts(m)
-	r.remove(m)
+	r.finish(m, r.possibleOutcomes(m, now)...)
 }
 
 // mayBeDroppedFrom reports whether dead-letter queue d may have dropped m before the test could see m there. Between
@@ -189,6 +188,7 @@ func (r *modelRun) recount() {
 		if qid != 0 {
 			r.recountQueue(q, qid, refs)
 		}
+		r.recountHistory(q, refs)
 	}
 	r.recountSegments(refs)
 	r.checkTopics()
