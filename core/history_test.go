@@ -218,6 +218,24 @@ func TestHistoryRecordsEveryOutcome(t *testing.T) {
 	})
 }
 
+func TestNewHistoryRecordsWhatTheSameChangeDiscards(t *testing.T) {
+	withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
+		for range 20 { // the history is created in the background
+			n.ok(n.client.Delete(n.t.Context(), "q"))
+			n.declare("q", settings.QueueConfig{})
+			n.send("old", "new")
+			_, err := n.client.Configure(n.t.Context(), "q", func(cfg *settings.QueueConfig) error {
+				cfg.History = week
+				cfg.MaxMessages = 1
+				cfg.Overflow = settings.OverflowDropOldest
+				return nil
+			})
+			n.ok(err)
+			n.wantEntries("old discarded 0")
+		}
+	})
+}
+
 func TestHistoryFollowsTransactions(t *testing.T) {
 	withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
 		n.send("a", "b")

@@ -58,6 +58,9 @@ func (t *maintenance) run() {
 		if !ok {
 			return
 		}
+		if t.q.lacksHistory() { // the change of settings that has started this task may also have turned the history on
+			t.q.engine.createHistory(t.q)
+		}
 		t.trimStep()
 		if job != nil {
 			t.deadLetterStep(job)
