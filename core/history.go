@@ -176,6 +176,8 @@ func (c *Client) authorizeHistory(name string) error {
 // authorizeFilter makes the checks of a search or task that depend on whether it uses the queue's history.
 func (c *Client) authorizeFilter(name string, f *inspect.Filter, history bool) error {
 	switch {
+	case history && len(f.States) > 0:
+		return fmt.Errorf("%w: the entries of a history have no state; filter by outcome", ErrInvalidArgument)
 	case history:
 		return c.authorizeHistory(name)
 	case len(f.Outcomes) > 0:

@@ -51,6 +51,9 @@ func parseCron(expression, zone string) (*cronSchedule, error) {
 	}
 	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom)
 	parsed, err := parser.Parse("CRON_TZ=UTC " + strings.Join(fields, " "))
+	if err != nil && strings.Contains(err.Error(), " option") { // the library's advice is for programmers
+		return nil, invalid("the extensions L, W and # are not supported")
+	}
 	if err != nil {
 		return nil, invalid(err)
 	}

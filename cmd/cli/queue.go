@@ -179,7 +179,7 @@ func showQueue(std streams, out *output, q adminapi.Queue) error {
 	t.add("kept for", retentionText(q))
 	if h := q.History; h != nil {
 		t.add("in the history",
-			fmt.Sprintf("%s, %s, oldest %s", messagesText(h.Entries, false), bytesText(h.Bytes), age(h.Oldest)))
+			fmt.Sprintf("%s, size %s, oldest %s", messagesText(h.Entries, false), bytesText(h.Bytes), age(h.Oldest)))
 	}
 	t.add("traffic", "since the last restart or failover:")
 	addCounts("published", fmt.Sprint(q.Stats.Published))

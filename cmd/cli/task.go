@@ -185,6 +185,9 @@ func (m *taskStarter) outcome(task adminapi.Task) error {
 	source := m.sourceText(task.Source)
 	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
 	switch {
+	case task.State == "failed" && task.Action == "replay":
+		return failf(exitError, "the replay failed after %s: %s; repeating the command starts again from the first message",
+			messagesText(task.Moved, false), task.Failure)
 	case task.State == "failed":
 		return failf(exitError, "the task failed: %s; the remaining messages are still in %s",
 			task.Failure, source)
