@@ -20,7 +20,7 @@ const (
 	// free the space of dropped entries.
 	historyParts = 3
 	// historyCheckInterval is how often the limit of the histories follows the free space.
-	historyCheckInterval = time.Second
+	historyCheckInterval = 250 * time.Millisecond
 )
 
 // historyTable knows the size of every history, and makes the histories yield their space to live messages.

@@ -25,10 +25,11 @@ type reclaimer struct {
 
 	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
-	// ready holds the key ranges to compact next. They wait here for reclaimDelay first. The delay is needed because a
+	// ready holds the key ranges to compact next. They wait here for one round first. The delay is needed because a
 	// range may be recorded before its deletions have committed, and compacting it that early would free nothing.
 	ready       keySpans
 	collectedAt time.Duration // when r.dropped was last moved to r.ready, relative to DB.openedAt
+	roomThen    int64         // the store's room at that time
 	done        chan struct{} // closed when the current compaction run ends; nil if there is none
 	cancel      context.CancelFunc
 }
@@ -149,16 +150,20 @@ func (r *reclaimer) maybeStart() {
 			return
 		}
 	}
+	// Histories drop their entries as the store fills, and that space must be free before live messages need it.
+	// A store that fills quickly therefore cannot wait for reclaimDelay.
+	w := r.db.watch
 	now := time.Since(r.db.openedAt)
-	if now-r.collectedAt < reclaimDelay {
+	room := w.room.Load()
+	filling := !w.needsSpace() && room < r.roomThen/4*3
+	if now-r.collectedAt < reclaimDelay && !filling {
 		return
 	}
 	due := r.ready
 	r.ready = r.take()
 	r.collectedAt = now
-	// Histories drop their entries as the store fills, and that space must be free before live messages need it.
-	w := r.db.watch
-	tight := w.needsSpace() || w.used.Load() > 3*w.room.Load()
+	r.roomThen = room
+	tight := w.needsSpace() || w.used.Load() > 3*room
 	if !tight || len(due.spans) == 0 {
 		return // with enough space, the shrinker decides what is worth a compaction
 	}
