@@ -10,24 +10,18 @@ import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
-import axe from "axe-core";
-import { chromium } from "playwright-core";
+import {
+  accessible, api, button, context, expectedErrors, failures, field, fitsPhone, follow, gone, heading, links, metric, origins, page, run,
+  screenshots, step, submit, url,
+} from "./browser.mjs";
 
-const [executablePath, url, securedURL, clusterPorts] = process.argv.slice(2);
-const screenshots = process.env.LEASEMQ_SCREENSHOTS;
-const origins = [url, securedURL];
+const [securedURL, clusterPorts] = process.argv.slice(4);
+origins.push(securedURL);
 const hostile = `50%2F/🦊 <img src=x onerror="console.error('XSS in name')">`;
 const body = `{"id":12345678901234567890,"html":"<script>console.error('XSS in body')</script>${hostile.replaceAll('"', "'")}"}`;
 
-const browser = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
-const context = await browser.newContext({ viewport: { width: 1280, height: 900 } });
-const page = await context.newPage();
-page.setDefaultTimeout(120_000);
-const failures = [];
-page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 const missing = "queues/none";
-// Chromium aborts requests with ERR_NETWORK_CHANGED when the host gains or loses an IP address.
-const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing) || /ERR_INTERNET_DISCONNECTED|ERR_NETWORK_CHANGED/.test(m.text());
+const expected = (m) => (m.location().url.startsWith(securedURL) && m.text().includes("401")) || m.location().url.endsWith(missing);
 // The broker that the test removes may be the primary. Requests to the cluster then fail until a standby is promoted.
 const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m.text().includes("503");
 // A queue's page refreshes itself periodically, which can happen between the queue's deletion and leaving the page.
@@ -36,65 +30,7 @@ const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queue
 const lockedByFirstUser = (m) => process.argv[4] === "--first-user" && m.text().includes("401");
 const refusedLogin = (m) => /\/mq\/api\/v1\/oidc$/.test(m.location().url) || /\/mq\/api\//.test(m.location().url) && m.text().includes("401");
 const outdatedForm = (m) => m.location().url.includes("worker?if_version=") && m.text().includes("409");
-page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !lockedByFirstUser(m) && !expected(m) && !outdatedForm(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
-page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
-
-const began = performance.now();
-const step = (what) => console.log(`${((performance.now() - began) / 1000).toFixed(1)} s: ${what}`);
-const button = (name, of = page) => of.getByRole("button", { name, exact: true });
-const field = (name) => page.getByRole("dialog").getByLabel(name, { exact: true });
-const gone = () => page.getByRole("dialog").waitFor({ state: "detached" });
-const heading = (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor();
-const metric = (name, value) => page.locator(".metrics div", { hasText: name }).getByText(value, { exact: true }).first().waitFor();
-const links = (navigation) => page.getByRole("navigation", { name: navigation, exact: true }).getByRole("link").allInnerTexts();
-
-// follow clicks the named links in turn.
-async function follow(...names) {
-  for (const name of names) await page.getByRole("link", { name, exact: true }).click();
-}
-
-// api calls the admin API directly.
-async function api(path, request) {
-  const sent = request && { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(request) };
-  const response = await fetch(`${url}/api/v1/${path}`, sent);
-  assert.ok(response.ok, `${path} returned ${response.status}`);
-  return response.json();
-}
-
-// accessible checks the page, or its open dialog, for accessibility violations and horizontal overflow. It checks twice:
-// in dark mode at phone width, and in light mode at desktop width. Screenshots also cover the other two combinations.
-async function accessible(what) {
-  if (await page.evaluate(() => !window.axe)) await page.evaluate(axe.source);
-  const views = [["dark", 390], ...(screenshots ? [["light", 390], ["dark", 1280]] : []), ["light", 1280]];
-  for (const [colorScheme, width] of views) {
-    await page.emulateMedia({ colorScheme });
-    await page.setViewportSize({ width, height: 900 });
-    const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-    if (over > 0) failures.push(`${what} is ${over} pixels wider than a window of ${width}`);
-    const violations = await page.evaluate(async () => (await axe.run(document.querySelector("dialog") ?? document, { resultTypes: ["violations"], preload: false })).violations);
-    for (const v of violations) {
-      failures.push(`${what}, ${colorScheme}: ${v.id}: ${v.help}\n${v.nodes.map((n) => `  ${n.html.slice(0, 200)}\n  ${n.failureSummary}`).join("\n")}`);
-    }
-    if (screenshots) await page.screenshot({ path: `${screenshots}/${what}-${colorScheme}-${width}.png`.replaceAll(" ", "-"), fullPage: true });
-  }
-}
-
-// fitsPhone checks that every cell of the page's tables is on a phone's screen without scrolling sideways.
-async function fitsPhone(what) {
-  await page.setViewportSize({ width: 400, height: 900 });
-  const outside = await page.locator("main td").evaluateAll((cells) => cells.filter((c) => c.getBoundingClientRect().right > innerWidth).map((c) => c.textContent));
-  assert.deepEqual(outside, [], `cells of ${what} are off the screen`);
-  await page.setViewportSize({ width: 1280, height: 900 });
-}
-
-// submit checks the accessibility of the open dialog and presses one of its buttons.
-async function submit(name, what) {
-  const control = button(name, page.getByRole("dialog"));
-  await control.waitFor();
-  await accessible(`the ${what} dialog`);
-  await control.click();
-  await gone();
-}
+expectedErrors.push(refusedLogin, lockedByFirstUser, expected, outdatedForm, duringFailover, afterDeletion);
 
 // checkTrace follows a message from an MQTT device to an SQS worker.
 async function checkTrace() {
@@ -1163,12 +1099,19 @@ async function checkAllPages() {
   step("a broker is removed from the cluster");
 }
 
-try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--history": checkHistory, "--schedules": checkSchedules, "--users": checkUsers, "--first-user": checkFirstUser, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
-} catch (err) {
-  console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
-  throw err;
-} finally {
-  await browser.close();
-}
-assert.deepEqual(failures, []);
+await run({
+  "--single-sign-on": checkSingleSignOn,
+  "--payloads": checkPayloads,
+  "--routing": checkRouting,
+  "--history": checkHistory,
+  "--schedules": checkSchedules,
+  "--users": checkUsers,
+  "--first-user": checkFirstUser,
+  "--backlogs": checkBacklogs,
+  "--flood": checkFlood,
+  "--long-names": checkLongNames,
+  "--trace": checkTrace,
+  "--configuration": checkConfiguration,
+  "--new-shard": checkNewShard,
+  "--lost-shard": checkLostShard,
+}, checkAllPages);

@@ -17,7 +17,8 @@
 //	dom.js          element creation; never parses text as markup
 //	chart.js        charts of the history that the broker records
 //	resources.js    disk, memory and connection panels
-//	components.js   shared tables, dialogs, form fields and code blocks
+//	components.js   shared tables, form fields and code blocks
+//	dialog.js       forms, dialogs and the notice, through which every change goes
 //	format.js       formatting of numbers, times and CLI commands
 //	*page.js        one page each, rendered once and updated in place
 //	*tab.js         tabs of the queue page

@@ -7,7 +7,8 @@
 
 import { APIError, get, identity } from './api.js';
 import { el, fill, setText } from './dom.js';
-import { notice, reason } from './components.js';
+import { reason } from './components.js';
+import { clearNotice, closeDialogs, failureNotice } from './dialog.js';
 import { backupsPage } from './backupspage.js';
 import { bridgesPage } from './bridgespage.js';
 import { connectionsPage, sessionsPage } from './clientspage.js';
@@ -70,8 +71,8 @@ function show() {
   open.end.abort();
   open = { end: new AbortController() };
   // A change can bring up the login page, which must not hide the credentials that the change has generated.
-  if (!loggedOut || !document.querySelector('#notice .generated')) document.getElementById('notice')?.remove();
-  document.querySelector('dialog')?.close(); // any open dialog belongs to the previous page
+  if (!loggedOut || !document.querySelector('#notice .generated')) clearNotice();
+  closeDialogs();
   if (loggedOut) Object.assign(open, loginPage());
   else if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
   else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
@@ -121,7 +122,7 @@ async function loop() {
         loggedOut = link.hidden = true;
         document.body.dataset.role = 'none';
         show();
-        if (err.status === 403) notice(reason(err)); // the user has a valid client certificate but no admin role
+        if (err.status === 403) failureNotice(err); // the user has a valid client certificate but no admin role
         return; // stop polling; a successful login reloads the page
       }
       if (err instanceof APIError) {

@@ -2,7 +2,8 @@
 
 import { download, request, get, path } from './api.js';
 import { el, sync } from './dom.js';
-import { button, dialog, empty, field, row, table, text } from './components.js';
+import { button, empty, field, row, table, text } from './components.js';
+import { dialog } from './dialog.js';
 import { bytes, cli, timestamp } from './format.js';
 
 const columns = ['Backup', 'Created', '#Size', 'Path', ''];

@@ -2,7 +2,8 @@
 
 import { request, path } from './api.js';
 import { el, setText } from './dom.js';
-import { button, dialog, queueHash, row } from './components.js';
+import { button, queueHash, row } from './components.js';
+import { dialog } from './dialog.js';
 import { pagedList } from './list.js';
 import { pollersTable } from './explain.js';
 import { connectionDialog } from './trace.js';

@@ -2,7 +2,8 @@
 
 import { request, get } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { button, code, dialog, empty, field, metric, problem, row, table } from './components.js';
+import { button, code, empty, field, metric, problem, row, table } from './components.js';
+import { dialog } from './dialog.js';
 import { bytes, cli, count } from './format.js';
 
 const columns = ['Node', 'Role', 'Disk', 'Memory', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Round trip', '#Fsync', '#Clients', 'Version', 'Warning'];

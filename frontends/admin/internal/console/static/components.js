@@ -3,10 +3,10 @@
 import { APIError } from './api.js';
 import { el, fill, setText } from './dom.js';
 
-let names = 0;
+let ids = 0;
 
-// name returns a unique element ID.
-const name = () => `x${++names}`;
+// uniqueID returns a new element ID.
+export const uniqueID = () => `x${++ids}`;
 
 export const link = (to, ...text) => el('a', { href: to }, ...text);
 
@@ -60,7 +60,7 @@ export function metric([label]) {
 
 // field wraps an input with a label and optional help text.
 export function field(label, input, detail = '') {
-  const id = name();
+  const id = uniqueID();
   input.id = id;
   if (detail) input.setAttribute('aria-describedby', `${id}r`);
   return el('div', { class: 'field' }, el('label', { for: id }, label), input, detail && el('small', { id: `${id}r` }, detail));
@@ -93,80 +93,6 @@ export function reason(err) {
   if (err instanceof TypeError) return 'the broker is unreachable; the operation may or may not have completed';
   return err.message;
 }
-
-// form renders input fields and shows the equivalent CLI command.
-//   - run() is called when the user submits the form.
-//   - command() returns the CLI command, or '' if the current input has no equivalent.
-export function form({ fields, command, label, danger, run, cancel, typed }) {
-  const failed = problem();
-  const line = code('');
-  const submit = el('button', { type: 'submit', class: danger ? 'danger' : 'main' }, label);
-  const confirm = typed && text({ required: true });
-  const node = el('form', {
-    oninput: draw,
-    onchange: draw,
-    async onsubmit(e) {
-      e.preventDefault();
-      if (submit.disabled) return;
-      submit.disabled = true;
-      failed.setText(null);
-      try {
-        await run();
-      } catch (err) {
-        failed.setText(err);
-      } finally {
-        submit.disabled = false;
-        draw();
-      }
-    },
-  },
-  fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm),
-  el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node),
-  failed.node,
-  el('div', { class: 'buttons' }, submit, cancel && button('Cancel', cancel)));
-  function draw() {
-    let said = '';
-    try {
-      said = command();
-    } catch {
-      // The input is incomplete. The user sees the error when submitting the form.
-    }
-    line.node.parentNode.hidden = !said;
-    line.setText(said);
-    if (confirm) submit.disabled = confirm.value !== typed;
-  }
-  draw();
-  return node;
-}
-
-// dialog shows a modal form. Submitting the form calls run(), and the dialog closes if that succeeds. If run() returns
-// a string, the string is shown as a notice until the user leaves the page.
-export function dialog({ title, about = [], run, ...rest }) {
-  const id = name();
-  const box = el('dialog', { 'aria-labelledby': id, onclose: () => box.remove() });
-  const fields = rest.fields ?? [];
-  box.append(el('h2', { id }, title), ...[about].flat().map((p) => el('p', {}, p)), form({
-    ...rest, fields, cancel: () => box.close(),
-    async run() {
-      const done = await run();
-      box.close();
-      if (done) notice(done);
-    },
-  }));
-  document.body.append(box);
-  box.showModal();
-  return box;
-}
-
-// notice shows a status message, which screen readers also announce.
-export function notice(...said) {
-  const node = document.getElementById('notice') ?? el('p', { id: 'notice', role: 'status' });
-  if (!node.isConnected) document.getElementById('main').before(node);
-  fill(node, ...said, button('Close', () => node.remove()));
-}
-
-// withWarning returns the content of a notice, followed by the broker's warning if there is one.
-export const withWarning = (said, warning) => (warning ? el('span', { class: 'result' }, said, el('span', { class: 'warning' }, `Warning: ${warning}.`)) : said);
 
 // empty renders the placeholder for an empty list.
 export const empty = (...said) => el('p', { class: 'empty' }, ...said);

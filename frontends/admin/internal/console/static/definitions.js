@@ -2,7 +2,8 @@
 
 import { queryString, request } from './api.js';
 import { el } from './dom.js';
-import { button, code, dialog, notice, row } from './components.js';
+import { button, code, row } from './components.js';
+import { dialog } from './dialog.js';
 import { confirmEffects, confirmEstimate } from './discards.js';
 import { pagedList } from './list.js';
 
@@ -58,11 +59,10 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
     const warnings = pending.length ? [...result.warnings, `the change is stored, but not yet in effect on ${pending.join(', ')}`] : result.warnings;
     const generated = ['password', 'secret'].find((name) => result[name]);
     const login = result.admin_login;
-    notice(el('span', { class: generated || login ? 'result generated' : 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
+    return el('span', { class: generated || login ? 'result generated' : 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
       generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node],
       login && [el('strong', {}, `The console now requires a login. Copy the password of the new administrator ${login.user}. It is shown only once.`),
-        code(login.password, 'Password of the administrator').node]));
-    if (generated || login || warnings.length) setTimeout(() => scrollTo(0, 0)); // after the dialog has returned the focus to its button
+        code(login.password, 'Password of the administrator').node]);
   },
 });
 

@@ -1,7 +1,7 @@
 // Asks for confirmation before a request discards stored messages or stops clients.
 
 import { request } from './api.js';
-import { dialog } from './components.js';
+import { dialog } from './dialog.js';
 import { plural } from './format.js';
 
 // confirmDiscards previews a request. It throws if the request would discard messages and the user declines.
@@ -16,7 +16,7 @@ export async function confirmDiscards(endpoint, body) {
 
 // ask shows a dialog, and throws if the user declines.
 const ask = (options) => new Promise((resolve, reject) => {
-  dialog({ ...options, danger: true, command: () => '', run: resolve })
+  dialog({ ...options, danger: true, command: () => '', run: () => resolve() })
     .addEventListener('close', () => reject(new Error('Nothing was changed.')));
 });
 

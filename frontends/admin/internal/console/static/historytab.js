@@ -3,7 +3,8 @@
 import { request, path } from './api.js';
 import { confirmDiscards } from './discards.js';
 import { el, setText } from './dom.js';
-import { button, code, dialog, field, link, notice, queueHash, reason, text, withWarning } from './components.js';
+import { button, code, field, link, queueHash, reason, text } from './components.js';
+import { dialog, withWarning } from './dialog.js';
 import { filterFlags, historyForm } from './filter.js';
 import { message, previewText, searchTab, selectableRow } from './messagestab.js';
 import { runTask } from './selection.js';
@@ -94,7 +95,7 @@ function taskDialog(name, options, refresh, { verb, done, about, to, command }) 
       // The dialog closes even if the task has failed, because submitting it again would replay some entries twice.
       const gaps = [task.failure && `the task failed: ${failures[task.failure]}`, task.skipped && `skipped ${entries(task.skipped)} without content`,
         task.expired && `${entries(task.expired)} left the history during the task`].filter(Boolean).join('; ');
-      notice(active(task) ? [`${result} so far. `, link(queueHash(name, 'tasks'), 'Follow or cancel the task')] : withWarning(`${result}.`, gaps));
+      return active(task) ? [`${result} so far. `, link(queueHash(name, 'tasks'), 'Follow or cancel the task')] : withWarning(`${result}.`, gaps);
     },
   });
 }

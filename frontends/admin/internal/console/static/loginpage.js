@@ -2,7 +2,8 @@
 
 import { get, identity, request } from './api.js';
 import { el, fill } from './dom.js';
-import { button, field, form, notice, problem, reason, text } from './components.js';
+import { button, field, problem, text } from './components.js';
+import { failureNotice, form } from './dialog.js';
 
 const consoleURL = new URL('.', location.href).href;
 const returnKey = 'page before login';
@@ -19,7 +20,7 @@ function singleSignOn() {
     location.assign(url);
   };
   const node = el('div', { class: 'sso', hidden: true }, button('Log in with single sign-on', () => start().catch(failed.setText), 'main'), failed.node);
-  get('oidc').then(({ enabled }) => { node.hidden = !enabled; }, (err) => notice(reason(err)));
+  get('oidc').then(({ enabled }) => { node.hidden = !enabled; }, (err) => failureNotice(err));
   return node;
 }
 
@@ -70,4 +71,4 @@ export async function identify(signal) {
   return changed;
 }
 
-const logOut = () => request('DELETE', 'login').then(() => location.reload(), (err) => notice(reason(err)));
+const logOut = () => request('DELETE', 'login').then(() => location.reload(), (err) => failureNotice(err));

@@ -8,7 +8,8 @@ import { findingsPanel, producersTab } from './explain.js';
 import { historyTab } from './historytab.js';
 import { messagesTab } from './messagestab.js';
 import { tasksTab, moveDialog } from './taskstab.js';
-import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
+import { button, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
+import { dialog, navigate } from './dialog.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { addressTable } from './connect.js';
@@ -126,7 +127,7 @@ const deleteQueue = (queue, { name } = queue) => dialog({
   command: () => cli('queue rm', [name]),
   async run() {
     await request('DELETE', path('queues', name));
-    location.hash = '#/queues';
+    navigate('#/queues');
   },
 });
 

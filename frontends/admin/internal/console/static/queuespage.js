@@ -2,7 +2,8 @@
 
 import { get, request } from './api.js';
 import { el, set, setText } from './dom.js';
-import { button, choice, dialog, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
+import { button, choice, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
+import { dialog, navigate } from './dialog.js';
 import { pagedList } from './list.js';
 import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, rate } from './format.js';
 
@@ -75,7 +76,7 @@ function create(suggested) {
       const settings = { fifo: kind.value === 'fifo', priority: kind.value === 'priority' };
       if (dead.value) settings.dead_letter = { queue: dead.value, max_receives: Number(maxReceives.value) };
       await request('POST', 'queues', { name: name.value, settings });
-      location.hash = queueHash(name.value);
+      navigate(queueHash(name.value));
     },
   });
 }

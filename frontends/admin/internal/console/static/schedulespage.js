@@ -2,7 +2,8 @@
 
 import { request, path } from './api.js';
 import { el, setText } from './dom.js';
-import { button, choice, dialog, field, queueLink, row, text } from './components.js';
+import { button, choice, field, queueLink, row, text } from './components.js';
+import { dialog } from './dialog.js';
 import { pagedList } from './list.js';
 import { messageFields } from './send.js';
 import { cli, timestamp, until } from './format.js';

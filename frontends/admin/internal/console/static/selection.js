@@ -3,7 +3,8 @@
 import { request, get, path } from './api.js';
 import { confirmDiscards } from './discards.js';
 import { el, setText } from './dom.js';
-import { button, dialog, field, link, notice, queueHash, reason, text } from './components.js';
+import { button, field, link, queueHash, reason, text } from './components.js';
+import { dialog } from './dialog.js';
 import { filterFlags } from './filter.js';
 import { cli, plural } from './format.js';
 import { active, failures, taken } from './taskstab.js';
@@ -62,7 +63,7 @@ function act(verb, queue, filter, refresh) {
       const done = `${messages(taken(task))} ${actions[verb].done}`;
       if (task.failure) throw new Error(`${done}, and then the task failed: ${failures[task.failure]}.`);
       if (task.skipped) throw new Error(`${done}. ${messages(task.skipped)} stayed for lack of a source queue; use Move instead.`);
-      notice(active(task) ? [`${done} so far. `, link(queueHash(queue, 'tasks'), 'Follow or cancel the task')] : `${done}.`);
+      return active(task) ? [`${done} so far. `, link(queueHash(queue, 'tasks'), 'Follow or cancel the task')] : `${done}.`;
     },
   });
 }

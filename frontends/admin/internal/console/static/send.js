@@ -2,7 +2,8 @@
 
 import { request, path } from './api.js';
 import { el } from './dom.js';
-import { dialog, field, pairs, text, withWarning } from './components.js';
+import { field, pairs, text } from './components.js';
+import { dialog, withWarning } from './dialog.js';
 import { cli } from './format.js';
 import { publishResult } from './routing.js';
 

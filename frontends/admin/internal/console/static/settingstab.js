@@ -3,7 +3,8 @@
 import { identity, request, path } from './api.js';
 import { confirmDiscards } from './discards.js';
 import { el, fill } from './dom.js';
-import { choice, field, form, link, notice, pairs, row, table, text, withWarning } from './components.js';
+import { choice, field, link, pairs, row, table, text } from './components.js';
+import { form, withWarning } from './dialog.js';
 import { cli, flatten, timestamp } from './format.js';
 
 // Editable settings, with their API keys and CLI flags.
@@ -83,11 +84,11 @@ function edit(q, app) {
         else next[outer] = value;
       }
       if (tagged.value !== tags) next.tags = Object.fromEntries(pairs(tagged.value));
-      if (!Object.keys(next).length) return;
+      if (!Object.keys(next).length) return 'No setting was changed.';
       await confirmDiscards(path('queues', q.name), next);
       const { warning } = await request('PATCH', path('queues', q.name), next);
-      notice(withWarning(`Saved the settings of ${q.name}.`, warning));
       app.refresh();
+      return withWarning(`Saved the settings of ${q.name}.`, warning);
     },
   });
 }

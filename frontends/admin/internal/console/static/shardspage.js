@@ -2,7 +2,8 @@
 
 import { request, get, path } from './api.js';
 import { el, sync } from './dom.js';
-import { button, code, dialog, row, table } from './components.js';
+import { button, code, row, table } from './components.js';
+import { dialog } from './dialog.js';
 import { cli, count } from './format.js';
 
 const columns = ['Shard', 'State', 'Primary', 'Reachable', '#Failures tolerated', '#Partitions', '#Messages', ''];

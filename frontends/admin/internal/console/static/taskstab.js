@@ -3,7 +3,8 @@
 import { request, get, path } from './api.js';
 import { confirmDiscards } from './discards.js';
 import { el, set, sync } from './dom.js';
-import { button, choice, dialog, empty, field, notice, problem, queueHash, queueLink, row, table, text } from './components.js';
+import { button, choice, empty, field, problem, queueHash, queueLink, row, table, text } from './components.js';
+import { dialog, navigate, notice } from './dialog.js';
 import { age, cli, count } from './format.js';
 
 const columns = ['Started', 'Action', 'State', 'Progress', '#Messages', ''];
@@ -79,7 +80,7 @@ export function moveDialog(name, back = false) {
       const task = { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
       await confirmDiscards(path('queues', name, 'tasks'), task);
       await request('POST', path('queues', name, 'tasks'), task);
-      location.hash = queueHash(name, 'tasks');
+      navigate(queueHash(name, 'tasks'));
     },
   });
 }

@@ -3,7 +3,8 @@
 import { canReadMessages, request } from './api.js';
 import { el } from './dom.js';
 import { publishDialog } from './send.js';
-import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text, withWarning } from './components.js';
+import { button, empty, field, link, queueHash, queueLink, row, text } from './components.js';
+import { dialog, failureNotice, notice, withWarning } from './dialog.js';
 import { pagedList } from './list.js';
 import { liveTab, preview } from './livetab.js';
 import { showSNSSources } from './snspage.js';
@@ -108,7 +109,7 @@ function retainedTab(query, app) {
   const filter = list.input('filter', 'Topic filter', {
     placeholder: 'Filter, such as devices/#', 'data-filter': true, oninput: null, onchange: (e) => list.change({ filter: e.target.value }),
   });
-  const remove = button('Delete matching', () => confirmDelete(filter.value || '#', refresh).catch((err) => notice(reason(err))));
+  const remove = button('Delete matching', () => confirmDelete(filter.value || '#', refresh).catch((err) => failureNotice(err)));
   return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, button('Refresh', refresh), remove), list.nodes), refresh, async poll(signal) {
     const wanted = requested;
     if (loaded !== wanted) await list.poll(signal);

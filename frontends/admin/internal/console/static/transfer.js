@@ -2,7 +2,8 @@
 
 import { APIError, get, path, request } from './api.js';
 import { el, setText } from './dom.js';
-import { dialog, field, reason } from './components.js';
+import { field, reason } from './components.js';
+import { dialog } from './dialog.js';
 import { filterFlags } from './filter.js';
 import { cli, plural } from './format.js';
 

@@ -1,0 +1,115 @@
+// Forms, dialogs and the notice. Every change that the console sends goes through a form, which shows its result.
+
+import { button, code, field, problem, reason, text, uniqueID } from './components.js';
+import { el, fill } from './dom.js';
+
+// form renders input fields and shows the equivalent CLI command.
+//   - run() sends the change, and returns the content of the notice that reports it. If it throws, the form shows the
+//     error and keeps its input. While it runs, nothing in the form can be changed or canceled.
+//   - command() returns the CLI command, or '' if the current input has no equivalent.
+//   - typed is a text that the user must type before submitting.
+//   - cancel() adds a Cancel button. close() is called once run() has succeeded.
+export function form({ fields = [], command, label, danger, run, cancel, close, typed }) {
+  const failed = problem();
+  const line = code('');
+  const equivalent = el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node);
+  const submit = el('button', { type: 'submit', class: danger ? 'danger' : 'main' }, label);
+  const waiting = el('span', { class: 'about', hidden: true }, 'Waiting for the broker…');
+  const confirm = typed && text({ required: true });
+  const controls = el('fieldset', {},
+    fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm), equivalent, failed.node,
+    el('div', { class: 'buttons' }, submit, cancel && button('Cancel', cancel), waiting));
+  const node = el('form', { oninput: draw, onchange: draw, onsubmit: send }, controls);
+
+  async function send(event) {
+    event.preventDefault();
+    if (controls.disabled || submit.disabled) return;
+    const focused = document.activeElement;
+    clearNotice();
+    failed.setText(null);
+    setBusy(true);
+    try {
+      const result = await run();
+      close?.();
+      if (result) notice(result);
+    } catch (err) {
+      failed.setText(err);
+      if (!node.isConnected) failureNotice(err); // the user has left the page
+    }
+    setBusy(false);
+    draw();
+    if (node.contains(focused)) focused.focus({ preventScroll: true });
+    if (!failed.node.hidden) failed.node.scrollIntoView({ block: 'nearest' });
+  }
+  function setBusy(busy) {
+    controls.disabled = busy;
+    waiting.hidden = !busy;
+    node.ariaBusy = busy;
+  }
+  function draw() {
+    let said = '';
+    try {
+      said = command();
+    } catch {
+      // The input is incomplete. The user sees the error when submitting the form.
+    }
+    equivalent.hidden = !said;
+    line.setText(said);
+    if (confirm) submit.disabled = confirm.value !== typed;
+  }
+  draw();
+  return node;
+}
+
+// dialog shows a modal form, which closes once run() has succeeded. It cannot be dismissed while run() is running.
+export function dialog({ title, about = [], ...options }) {
+  const id = uniqueID();
+  let succeeded = false;
+  const content = form({
+    ...options,
+    cancel: () => box.close(),
+    close() {
+      succeeded = true;
+      box.close();
+    },
+  });
+  const sending = () => content.ariaBusy === 'true' && !succeeded;
+  const box = el('dialog', {
+    'aria-labelledby': id,
+    oncancel: (event) => sending() && event.preventDefault(),
+    // Browsers close a dialog at the second Esc, whatever its cancel handler does.
+    onclose: () => (sending() ? box.showModal() : box.remove()),
+  }, el('h2', { id }, title), [about].flat().map((p) => el('p', {}, p)), content);
+  document.body.append(box);
+  box.showModal();
+  return box;
+}
+
+// closeDialogs closes the dialogs of a page that the user leaves. One that has sent a change stays, to show the result.
+export function closeDialogs() {
+  if (document.querySelector('dialog [aria-busy="true"]')) return;
+  for (const box of document.querySelectorAll('dialog')) box.close();
+}
+
+// navigate opens a page at once. A notice that follows therefore belongs to the new page, and stays.
+export function navigate(hash) {
+  history.pushState(null, '', hash);
+  dispatchEvent(new HashChangeEvent('hashchange'));
+}
+
+// notice shows a status message at the top of the window, until the next change or until the user leaves the page.
+export function notice(...said) {
+  const node = document.getElementById('notice') ?? el('p', { id: 'notice', role: 'status' });
+  if (!node.isConnected) document.getElementById('main').before(node);
+  fill(node, el('span', {}, said), button('Close', clearNotice));
+}
+
+export const failureNotice = (err) => notice(el('span', { class: 'problem result' }, reason(err)));
+
+export const clearNotice = () => document.getElementById('notice')?.remove();
+
+// withWarning returns the content of a notice, followed by the broker's warning if there is one.
+export function withWarning(said, warning) {
+  if (!warning) return said;
+  return el('span', { class: 'result' }, said, el('span', { class: 'warning' }, `Warning: ${warning}.`));
+}
