@@ -133,6 +133,10 @@ func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*co
 	})
 }
 
+// erasesBodies reports whether a purge or deletion in q must leave no unused shared body behind. Because of a history, even the
+// bodies that no other queue has are shared ones.
+func (q *queue) erasesBodies() bool { return q.historyOf != "" || q.history.Load() != nil }
+
 // deleteDamagedHistory deletes the history of the named queue if it cannot be loaded. The caller holds no lock.
 func (e *Engine) deleteDamagedHistory(source string) error {
 	if !e.histories.has(source) {

@@ -137,6 +137,7 @@ type bodySegment struct {
 	kept        int           // references that the current operation removes without leaving a body unused
 	released    bool          // a reference has been removed since the last bodyCollection
 	collectable bool          // the next bodyCollection includes the segment
+	erase       bool          // see BodyStore.Erase
 	collected   bool          // a body without references may have been deleted
 	marks       *segmentMarks // nil unless the segment is being collected
 
@@ -194,6 +195,19 @@ func (t *BodyStore) refer(batch *Batch, ref *message.BodyRef) {
 func (t *BodyStore) keep(ref *message.BodyRef) {
 	if seg := t.byID[ref.Segment()]; seg != nil {
 		seg.kept++
+	}
+}
+
+// Erase makes the next bodyCollection delete the segment's unused bodies, however little space that frees. It closes the
+// segment. The caller has begun a batch, and then removes a reference to the segment. A restart forgets the request.
+func (t *BodyStore) Erase(id change.QID) {
+	seg := t.byID[id]
+	if seg == nil {
+		return
+	}
+	seg.erase = true
+	if seg == t.open {
+		t.open = nil
 	}
 }
 

@@ -3,6 +3,7 @@ package commit
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -26,6 +27,7 @@ type segmentMarks struct {
 	bytes      int   // their total size
 	references int64 // that were found or added
 	added      bool  // a reference was added, and may be counted twice
+	erase      bool  // see BodyStore.Erase
 }
 
 // A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies
@@ -157,20 +159,22 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 	defer t.seq.mu.Unlock()
 	bytes := 0
 	for _, seg := range t.order {
-		if seg.collectable && seg.live > 0 && seg != t.open {
+		wanted := seg.collectable || seg.erase
+		if wanted && seg.live > 0 && seg != t.open {
 			chosen = append(chosen, seg)
 			bytes = bytes + seg.bytes
 		}
 		seg.collectable = seg.collectable || seg.released
 	}
 	if bytes < minCollectSegments*t.maxBytes {
-		return nil
+		chosen = slices.DeleteFunc(chosen, func(seg *bodySegment) bool { return !seg.erase })
 	}
 	t.marked = 0
 	for _, seg := range chosen {
 		seg.released = false
 		seg.collectable = false
-		seg.marks = &segmentMarks{bodies: make(map[change.Seq]struct{})}
+		seg.marks = &segmentMarks{bodies: make(map[change.Seq]struct{}), erase: seg.erase}
+		seg.erase = false
 	}
 	return chosen
 }
@@ -185,7 +189,7 @@ func (t *BodyStore) endMarking(chosen []*bodySegment) {
 }
 
 // mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three
-// quarters of it are known to be in use.
+// quarters of it are known to be in use, unless it is being erased.
 func (t *BodyStore) mark(ref *message.BodyRef) {
 	seg := t.byID[ref.Segment()]
 	if seg == nil || seg.marks == nil {
@@ -199,9 +203,11 @@ func (t *BodyStore) mark(ref *message.BodyRef) {
 	m.bodies[ref.Seq()] = struct{}{}
 	m.bytes += ref.Length()
 	t.marked++
-	if dense := m.bytes >= seg.bytes/4*3; dense || t.marked > maxMarks {
+	dense := m.bytes >= seg.bytes/4*3 && !m.erase
+	if dense || t.marked > maxMarks {
 		t.marked -= len(m.bodies)
 		seg.marks = nil
 		seg.collectable = !dense
+		seg.erase = seg.erase || m.erase
 	}
 }

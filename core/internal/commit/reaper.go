@@ -32,6 +32,8 @@ const reapShared = 512
 
 // ReapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
 type ReapTask struct {
+	Erase bool // call BodyStore.Erase for the shared bodies
+
 	qid    change.QID
 	small  bool
 	shared bool // some of the queue's messages may have shared bodies
@@ -269,6 +271,9 @@ func (rp *Reaper) reapSharedPage(task *ReapTask) error {
 	defer crash.Guard()
 	for i := range page {
 		batch.Put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
+		if task.Erase {
+			rp.bodies.Erase(page[i].segment)
+		}
 		rp.bodies.addRefs(batch, page[i].segment, -1)
 	}
 	done := batch.done
