@@ -38,6 +38,23 @@ export const get = (endpoint, query = {}, signal = undefined, wait = readTimeout
 // backups. The body is sent as JSON, unless it is a Blob.
 export const request = (method, endpoint, body) => send(method, endpoint, body, undefined, 11 * 60_000);
 
+// saveIf is like request, but fails unless the resource still has the version that the user has seen. Version 0 means
+// that it must not exist. Without a version, there is no condition.
+export async function saveIf(method, endpoint, version, body) {
+  const condition = version === undefined ? '' : `${endpoint.includes('?') ? '&' : '?'}if_version=${version}`;
+  try {
+    return await request(method, endpoint + condition, body);
+  } catch (error) {
+    if (error.code === 'definition_exists') {
+      error.message = `Nothing was saved: ${error.message}. To change it, cancel and edit that entry.`;
+    } else if (error.code === 'definition_changed') {
+      error.message = 'Nothing was done, because someone else has changed or removed this entry. '
+        + 'Cancel, and look at its current version.';
+    }
+    throw error;
+  }
+}
+
 // ready returns the results of the readiness checks.
 export async function ready(signal) {
   const response = await fetch(new URL('readyz?verbose', base), { signal: withTimeout(signal, readTimeout), cache: 'no-store' });
