@@ -44,7 +44,7 @@ function save() {
   const file = `leasemq-${new Date().toISOString().slice(0, 10)}.tar`;
   const canceled = new AbortController();
   dialog({
-    title: 'Download backup', label: 'Download',
+    title: 'Download backup', label: 'Download', cancelable: true,
     about: 'Takes a new backup and saves it on your computer. It contains every message. The browser holds the whole file before it saves it, so use the command for a store of several gigabytes.',
     command: () => cli('backup download', [file]),
     async run() {

@@ -1,7 +1,7 @@
 // Forms, dialogs and the notice. Every change that the console sends goes through a form, which shows its result.
 
 import { button, code, field, problem, reason, text, uniqueID } from './components.js';
-import { el, fill } from './dom.js';
+import { el, fill, set } from './dom.js';
 
 // form renders input fields and shows the equivalent CLI command.
 //   - run() sends the change, and returns the content of the notice that reports it. If it throws, the form shows the
@@ -9,21 +9,23 @@ import { el, fill } from './dom.js';
 //   - command() returns the CLI command, or '' if the current input has no equivalent.
 //   - typed is a text that the user must type before submitting.
 //   - cancel() adds a Cancel button. close() is called once run() has succeeded.
-export function form({ fields = [], command, label, danger, run, cancel, close, typed }) {
+//   - cancelable keeps Cancel enabled, for a long run() that changes nothing, such as a download.
+export function form({ fields = [], command, label, danger, run, cancel, close, typed, cancelable }) {
   const failed = problem();
   const line = code('');
   const equivalent = el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node);
   const submit = el('button', { type: 'submit', class: danger ? 'danger' : 'main' }, label);
   const waiting = el('span', { class: 'about', hidden: true }, 'Waiting for the broker…');
   const confirm = typed && text({ required: true });
+  const dismiss = cancel && button('Cancel', cancel);
   const controls = el('fieldset', {},
-    fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm), equivalent, failed.node,
-    el('div', { class: 'buttons' }, submit, cancel && button('Cancel', cancel), waiting));
-  const node = el('form', { oninput: draw, onchange: draw, onsubmit: send }, controls);
+    fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm), equivalent, failed.node);
+  const node = el('form', { oninput: draw, onchange: draw, onsubmit: send },
+    controls, el('div', { class: 'buttons' }, submit, dismiss, waiting));
 
   async function send(event) {
     event.preventDefault();
-    if (controls.disabled || submit.disabled) return;
+    if (submit.disabled) return;
     const focused = document.activeElement;
     clearNotice();
     failed.setText(null);
@@ -34,10 +36,10 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
       if (result) notice(result);
     } catch (err) {
       failed.setText(err);
-      if (!node.isConnected) failureNotice(err); // the user has left the page
+      const unseen = !node.checkVisibility(); // for example, the user has left the page
+      if (unseen && err.name !== 'AbortError') failureNotice(err);
     }
     setBusy(false);
-    draw();
     if (node.contains(focused)) focused.focus({ preventScroll: true });
     if (!failed.node.hidden) failed.node.scrollIntoView({ block: 'nearest' });
   }
@@ -45,6 +47,8 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
     controls.disabled = busy;
     waiting.hidden = !busy;
     node.ariaBusy = busy;
+    if (dismiss) dismiss.disabled = busy && !cancelable;
+    draw();
   }
   function draw() {
     let said = '';
@@ -55,30 +59,36 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
     }
     equivalent.hidden = !said;
     line.setText(said);
-    if (confirm) submit.disabled = confirm.value !== typed;
+    const unconfirmed = confirm && confirm.value !== typed;
+    submit.disabled = controls.disabled || unconfirmed;
   }
   draw();
   return node;
 }
 
 // dialog shows a modal form, which closes once run() has succeeded. It cannot be dismissed while run() is running.
-export function dialog({ title, about = [], ...options }) {
+export function dialog({ title, about = [], run, ...options }) {
   const id = uniqueID();
-  let succeeded = false;
+  const close = () => box.close();
   const content = form({
     ...options,
-    cancel: () => box.close(),
-    close() {
-      succeeded = true;
-      box.close();
+    cancel: close,
+    close,
+    async run() {
+      // Without closedby, a second Esc closes a dialog whatever its cancel handler does, and the Esc that declines a
+      // confirmation can also close the dialog below it.
+      set(box, 'closedby', !options.cancelable && 'none');
+      try {
+        return await run();
+      } finally {
+        set(box, 'closedby', null);
+      }
     },
   });
-  const sending = () => content.ariaBusy === 'true' && !succeeded;
   const box = el('dialog', {
     'aria-labelledby': id,
-    oncancel: (event) => sending() && event.preventDefault(),
-    // Browsers close a dialog at the second Esc, whatever its cancel handler does.
-    onclose: () => (sending() ? box.showModal() : box.remove()),
+    oncancel: (event) => box.hasAttribute('closedby') && event.preventDefault(), // for browsers that ignore closedby
+    onclose: () => box.remove(),
   }, el('h2', { id }, title), [about].flat().map((p) => el('p', {}, p)), content);
   document.body.append(box);
   box.showModal();
@@ -87,7 +97,7 @@ export function dialog({ title, about = [], ...options }) {
 
 // closeDialogs closes the dialogs of a page that the user leaves. One that has sent a change stays, to show the result.
 export function closeDialogs() {
-  if (document.querySelector('dialog [aria-busy="true"]')) return;
+  if (document.querySelector('dialog[closedby]')) return;
   for (const box of document.querySelectorAll('dialog')) box.close();
 }
 

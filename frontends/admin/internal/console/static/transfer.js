@@ -19,7 +19,7 @@ export function exportDialog(name, filter, what) {
   const rest = filter.history ? 'The entries stay in the history.' : 'The messages stay in the queue. Expired messages are left out unless you search for that state.';
   dialog({
     title: `Export from ${name}`, about: `Downloads ${what} with all properties. ${rest}`,
-    label: 'Download', fields: [progress],
+    label: 'Download', fields: [progress], cancelable: true,
     command: () => `${cli('queue export', [name], filterFlags(filter))} > messages.jsonl`,
     async run() {
       const parts = [];
@@ -89,7 +89,6 @@ export function importDialog(name, refresh) {
       const summary = () => `Imported ${plural(sum.imported, 'message')}.${list(sum.duplicates, 'not imported: duplicate deduplication ID')}${list(sum.expired, 'already expired')}`;
       try {
         for await (const [first, lines] of batches(file.files[0], Number(from.value))) {
-          if (!progress.isConnected) return `${summary()} Canceled before line ${first}.`;
           const result = await request('POST', path('queues', name, 'import'), new Blob(lines.flat(), { type: 'application/x-ndjson' })).catch((err) => {
             if (err instanceof APIError && err.status < 500) return { imported: 0, failed_line: 1, error: err };
             throw new Error(`${reason(err)}. Lines ${first} to ${first + lines.length - 1} may or may not have been imported, and later lines were not.`);
