@@ -156,6 +156,8 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 	case strings.HasPrefix(source, settings.ScheduledPrefix): // a redrive would publish it as any user that it names
 		return fmt.Errorf("%w: the source %s holds delayed topic messages; change or remove dead_letter",
 			core.ErrForbidden, source)
+	case strings.HasPrefix(source, settings.HistoryPrefix): // a redrive would forge an entry
+		return fmt.Errorf("%w: the source %s is a history; change or remove dead_letter", core.ErrForbidden, source)
 	case !isAdmin && a.client.ReservedQueue(source): // a redrive would put it into a client's session
 		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter",
 			core.ErrForbidden, source)

@@ -162,6 +162,7 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 		amqp(1, "\xa1\x02id"):                       {"admin", "operator"},
 		encodedSender:                               {"admin"},
 		letter(settings.ScheduledPrefix + "topics"): nil,
+		letter(settings.HistoryPrefix + "orders"):   nil,
 		letter("reserved/lamp"):                     {"admin"},
 		`{"protocol":"stomp","attributes":[{"name":"user-id","value":"ann"}]}`:       {"admin"},
 		`{"protocol":"openwire","attributes":[{"name":"JMSXUserID","value":"ann"}]}`: {"admin"},
