@@ -164,6 +164,9 @@ func (r *reclaimer) maybeStart() {
 	r.collectedAt = now
 	r.roomThen = room
 	tight := w.needsSpace() || w.used.Load() > 3*room
+	if filling {
+		tight = w.used.Load() > room
+	}
 	if !tight || len(due.spans) == 0 {
 		return // with enough space, the shrinker decides what is worth a compaction
 	}
