@@ -167,9 +167,11 @@ func (cs *connections) list(a *backend, r *http.Request) (adminapi.ConnectionLis
 		return p.search != "" && p.search != strconv.FormatUint(c.ID(), 10) && !p.matches(searchTexts(c)...)
 	})
 	list := adminapi.ConnectionList{Total: len(matching)}
+	p.work = maxCountWork // the total is known, so nothing after the page needs to be counted
 	shard := a.ownShard()
 	for _, c := range matching {
-		if p.defaultOrder && connectionKey(&adminapi.Connection{ID: c.ID()}, p.sort).text <= p.after.text {
+		if key := connectionKey(&adminapi.Connection{ID: c.ID()}, "id"); p.defaultOrder && p.before(key) {
+			p.add(key, nil) // it is only counted, so it needs no description
 			continue
 		}
 		out, err := cs.describe(c, filter.queue)
@@ -182,27 +184,49 @@ func (cs *connections) list(a *backend, r *http.Request) (adminapi.ConnectionLis
 			break
 		}
 	}
-	var others []adminapi.ConnectionList
-	others, list.MissingShards = fanOut[adminapi.ConnectionList](a, r)
+	var others []shardConnections
+	others, list.MissingShards = fanOut[shardConnections](a, r)
 	for _, other := range others {
 		list.Total = list.Total + other.Total
 		p.more = p.more || other.Next != ""
 		for _, c := range other.Connections {
 			p.add(connectionKey(&c, p.sort), &c)
 		}
+		if p.count != nil && other.Count != nil {
+			p.count.Offset += other.Count.Offset
+			for text, score := range other.Earlier {
+				p.addEarlier(listKey{score, text})
+			}
+		}
 	}
-	page, next := p.page()
+	page, next, count := p.page()
 	for _, c := range page {
 		list.Connections = append(list.Connections, *c)
 	}
 	list.Next = next
+	if count != nil {
+		list.Count = &adminapi.ListCount{Total: list.Total, Offset: count.Offset, Previous: count.Previous}
+	}
+	if count != nil && isRepeated(r) {
+		own := shardConnections{list, map[string]float64{}}
+		for _, key := range p.earlier {
+			own.Earlier[key.text] = key.score
+		}
+		callerOf(r).alternative = own
+	}
 	return list, nil
+}
+
+// shardConnections is a shard's response to a repeated request for connections.
+type shardConnections struct {
+	adminapi.ConnectionList
+	Earlier map[string]float64 `json:"earlier"` // the keys from which the asking shard finds the previous page
 }
 
 // searchTexts returns the texts in which a search for connections looks.
 func searchTexts(c Conn) []string {
 	info, _ := c.Info() // a connection that cannot be described matches nothing
-	texts := []string{info.Principal.Name, info.ClientID, info.Remote}
+	texts := []string{info.Principal.Name, info.ClientID, info.Remote, c.Protocol() + " " + info.Version}
 	for _, s := range consumed(&info) {
 		texts = append(texts, cmp.Or(s.Topic, s.Queue))
 	}

@@ -132,28 +132,27 @@ func (d definitionsAPI) has(kind definitions.Kind, name string) bool {
 // listDefinitions returns the requested page of the names that have an entry of one of the kinds.
 func listDefinitions[T any](
 	d definitionsAPI, r *http.Request, convert func(definitions.Entry) T, kinds ...definitions.Kind,
-) (items []T, next string, err error) {
+) (items []T, next string, count *adminapi.ListCount, err error) {
 	p, err := newPager[definitions.Entry](r, maxDefinitions, "name")
 	if err != nil {
-		return nil, "", err
+		return nil, "", nil, err
 	}
-	offered := map[string]bool{}
-	for _, kind := range kinds {
+	for i, kind := range kinds {
 		for _, e := range d.store.List(kind) {
-			if e.Name <= p.start() || offered[e.Name] || !p.matches(e.Name) {
+			offered := func(earlier definitions.Kind) bool { return d.has(earlier, e.Name) }
+			if e.Name <= p.start() || !p.matches(e.Name) || slices.ContainsFunc(kinds[:i], offered) {
 				continue
 			}
-			offered[e.Name] = true
 			if !p.add(listKey{text: e.Name}, e) {
 				break
 			}
 		}
 	}
-	entries, next := p.page()
+	entries, next, count := p.page()
 	for _, e := range entries {
 		items = append(items, convert(e))
 	}
-	return items, next, nil
+	return items, next, count, nil
 }
 
 // getter returns the handler that responds with the entry in the request's path.

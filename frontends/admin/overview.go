@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -172,44 +171,6 @@ func (a *backend) addHolders(names []string, after string, limit int) []string {
 
 // compareDeadLetterNames is the order of [core.Client.DeadLetterQueues].
 func compareDeadLetterNames(x, y string) int { return cmp.Or(len(x)-len(y), strings.Compare(x, y)) }
-
-func (a *backend) deadLetters(r *http.Request) (adminapi.DeadLetters, error) {
-	limit, err := queryInt(r, "limit", 10, maxDeadLetters)
-	if err != nil {
-		return adminapi.DeadLetters{}, err
-	}
-	names, err := a.deadLetterNames(r.Context(), r.URL.Query().Get("after"), limit)
-	if err != nil {
-		return adminapi.DeadLetters{}, err
-	}
-	list := adminapi.DeadLetters{Queues: make([]adminapi.DeadLetterQueue, len(names))}
-	for i, name := range names {
-		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name); err != nil {
-			return adminapi.DeadLetters{}, err
-		}
-	}
-	if len(names) == limit {
-		list.Next = names[limit-1]
-	}
-	return list, nil
-}
-
-func (a *backend) deadLetterQueue(ctx context.Context, name string) (adminapi.DeadLetterQueue, error) {
-	out := adminapi.DeadLetterQueue{Name: name}
-	sources, err := a.client.Sources(ctx, name, "", maxDeadSources+1)
-	if err != nil {
-		return out, err
-	}
-	out.MoreSources = len(sources) > maxDeadSources
-	out.Sources = append([]string{}, sources[:min(len(sources), maxDeadSources)]...)
-	q, err := a.describeQueue(ctx, name)
-	if errors.Is(err, core.ErrNoQueue) {
-		out.Missing = true
-		return out, nil
-	}
-	out.Stats = q.Stats
-	return out, err
-}
 
 // ranked is a queue and its position in a ranking. A higher score ranks first, and tiebreak orders equal scores.
 type ranked struct {

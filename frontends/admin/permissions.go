@@ -23,8 +23,8 @@ func permissionOp(p adminapi.Permission) definitions.Op {
 }
 
 func (d definitionsAPI) listPermissions(_ *backend, r *http.Request) (adminapi.PermissionList, error) {
-	permissions, next, err := listDefinitions(d, r, apiPermission, definitions.KindPermission)
-	return adminapi.PermissionList{Permissions: permissions, Next: next}, err
+	permissions, next, count, err := listDefinitions(d, r, apiPermission, definitions.KindPermission)
+	return adminapi.PermissionList{Permissions: permissions, Next: next, Count: count}, err
 }
 
 func (d definitionsAPI) putPermission(

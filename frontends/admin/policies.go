@@ -49,17 +49,21 @@ func (d definitionsAPI) policies(changes []definitions.Entry) (list []adminapi.P
 }
 
 func (d definitionsAPI) listPolicies(_ *backend, r *http.Request) (adminapi.PolicyList, error) {
-	p, err := newPager[adminapi.Policy](r, maxDefinitions, "precedence")
+	p, err := newPager[adminapi.Policy](r, maxDefinitions, "precedence", "name")
 	if err != nil {
 		return adminapi.PolicyList{}, err
 	}
 	for i, policy := range d.policies(nil) {
+		key := listKey{text: fmt.Sprintf("%06d", i)}
+		if p.sort == "name" {
+			key.text = policy.Name
+		}
 		if p.matches(policy.Name, policy.Match) {
-			p.add(listKey{text: fmt.Sprintf("%06d", i)}, policy)
+			p.add(key, policy)
 		}
 	}
-	policies, next := p.page()
-	return adminapi.PolicyList{Policies: policies, Next: next}, nil
+	policies, next, count := p.page()
+	return adminapi.PolicyList{Policies: policies, Next: next, Count: count}, nil
 }
 
 func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b rawBody[adminapi.Policy]) (adminapi.Applied, error) {

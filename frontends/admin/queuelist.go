@@ -18,7 +18,8 @@ import (
 type queueScores map[string]float64
 
 func (a *backend) listQueues(r *http.Request) (adminapi.QueueList, error) {
-	p, err := newPager[string](r, maxQueues, "name", "messages", "in_flight", "age", "in_rate", "out_rate")
+	p, err := newPager[string](r, maxQueues,
+		"name", "messages", "in_flight", "age", "in_rate", "out_rate", "attention")
 	if err != nil {
 		return adminapi.QueueList{}, err
 	}
@@ -32,7 +33,7 @@ func (a *backend) listQueues(r *http.Request) (adminapi.QueueList, error) {
 		return strings.HasPrefix(name, prefix) && (internal || !a.client.ReservedQueue(name)) && p.matches(name)
 	}
 	size := scanPage
-	if p.defaultOrder && p.search == "" {
+	if p.plain() {
 		size = p.limit + 1
 	}
 	each := func(visit func(string) bool) error {
@@ -43,6 +44,8 @@ func (a *backend) listQueues(r *http.Request) (adminapi.QueueList, error) {
 	switch {
 	case p.sort == "name":
 		err = each(func(name string) bool { return p.add(listKey{text: name}, name) })
+	case p.sort == "attention":
+		err = a.rankByAttention(r, p, each, listed)
 	case isRepeated(r):
 		bounds, _ := url.ParseQuery(r.Header.Get(nameRangeHeader)) // without bounds, all queues are scored
 		scores, err := a.scoreQueues(r.Context(), p.sort, bounds.Get("after"), bounds.Get("last"), listed)
@@ -54,9 +57,9 @@ func (a *backend) listQueues(r *http.Request) (adminapi.QueueList, error) {
 	if err != nil {
 		return adminapi.QueueList{}, err
 	}
-	names, next := p.page()
+	names, next, count := p.page()
 	queues, err := a.describeQueues(r.Context(), names...)
-	return adminapi.QueueList{Queues: queues, Next: next}, err
+	return adminapi.QueueList{Queues: queues, Next: next, Count: count}, err
 }
 
 // eachQueue visits the names with the prefix in order, reading size names at a time, until visit returns false. Unless
@@ -75,6 +78,27 @@ func (a *backend) eachQueue(
 			after = max(after, root+"\xff")
 		}
 	}
+}
+
+// rankByAttention offers p the queues that need attention according to the overview, and then those that each visits.
+func (a *backend) rankByAttention(
+	r *http.Request, p *pager[string], each func(func(string) bool) error, listed func(string) bool,
+) error {
+	r = r.Clone(r.Context())
+	r.URL = &url.URL{Path: adminapi.GetOverview.Path, RawQuery: "limit=1"}
+	overview, err := a.overview(r)
+	if err != nil {
+		return err
+	}
+	offered := map[string]bool{}
+	for i, q := range overview.Attention {
+		if listed(q.Name) {
+			offered[q.Name] = true
+			p.add(listKey{float64(maxAttention - i), q.Name}, q.Name)
+		}
+	}
+	p.inOrder = !p.reverse
+	return each(func(name string) bool { return offered[name] || p.add(listKey{text: name}, name) })
 }
 
 // rankQueues offers p the names that each visits, with their scores on all shards. To bound memory and the size of the

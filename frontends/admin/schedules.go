@@ -15,10 +15,11 @@ import (
 const maxSchedules = 1000
 
 func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.ScheduleList, _ error) {
-	p, err := newPager[adminapi.Schedule](r, maxSchedules, "name")
+	p, err := newPager[adminapi.Schedule](r, maxSchedules, "name", "next")
 	if err != nil {
 		return list, err
 	}
+	p.inOrder = false // all schedules are visited, so the count is exact
 	reveal := s.revealContent(r)
 	err = a.client.VisitSchedules(r.Context(), func(one core.NamedSchedule) {
 		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
@@ -31,7 +32,11 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 		if reveal && !one.ByClient {
 			out.Message = new(apiNewMessage(one.Message))
 		}
-		p.add(listKey{text: one.Name + " " + one.User}, out)
+		key := listKey{text: one.Name + " " + one.User}
+		if p.sort == "next" {
+			key.score = -float64(one.Next)
+		}
+		p.add(key, out)
 		if out.Message != nil {
 			shortenSchedules(p)
 		}
@@ -39,7 +44,7 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 	if err != nil {
 		return list, err
 	}
-	list.Schedules, list.Next = p.page()
+	list.Schedules, list.Next, list.Count = p.page()
 	return list, nil
 }
 

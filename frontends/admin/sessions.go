@@ -22,6 +22,11 @@ func (ss sessions) list(a *backend, r *http.Request) (adminapi.SessionList, erro
 	if err != nil {
 		return adminapi.SessionList{}, err
 	}
+	state := r.URL.Query().Get("state")
+	if state != "" && state != "connected" && state != "offline" {
+		return adminapi.SessionList{}, fmt.Errorf("%w: invalid state %.100q: use connected or offline",
+			errBadRequest, state)
+	}
 	var scores queueScores
 	if p.sort != "id" {
 		order := strings.Replace(p.sort, "unacked", "in_flight", 1)
@@ -35,18 +40,23 @@ func (ss sessions) list(a *backend, r *http.Request) (adminapi.SessionList, erro
 			continue
 		}
 		err := manager.Sessions(r.Context(), p.start(), func(s plugins.Session) bool {
-			return !filter.matchesClient(protocol, s.User, s.ClientID) || !p.matches(s.ID, s.User, s.ClientID) ||
-				p.add(listKey{scores[s.ID], s.ID}, &adminapi.Session{
-					ID: s.ID, Protocol: protocol, User: s.User, ClientID: s.ClientID, Connected: s.Connected,
-					ExpiresAt: fromMillis(s.Expires), Topics: s.Topics, QoS0Topics: s.QoS0Topics,
-				})
+			if !p.matches(s.ID, s.User, s.ClientID, protocol) || !filter.matchesClient(protocol, s.User, s.ClientID) {
+				return true
+			}
+			if state != "" && s.Connected != (state == "connected") {
+				return true
+			}
+			return p.add(listKey{scores[s.ID], s.ID}, &adminapi.Session{
+				ID: s.ID, Protocol: protocol, User: s.User, ClientID: s.ClientID, Connected: s.Connected,
+				ExpiresAt: fromMillis(s.Expires), Topics: s.Topics, QoS0Topics: s.QoS0Topics,
+			})
 		})
 		if err != nil {
 			return adminapi.SessionList{}, err
 		}
 	}
-	page, next := p.page()
-	list := adminapi.SessionList{Next: next}
+	page, next, count := p.page()
+	list := adminapi.SessionList{Next: next, Count: count}
 	for _, s := range page {
 		if err := addQueueCounts(r.Context(), s, a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return adminapi.SessionList{}, err

@@ -35,7 +35,7 @@ func (a *backend) listBindings(r *http.Request) (adminapi.BindingList, error) {
 	}
 
 	size := scanPage
-	if p.defaultOrder && p.search == "" && kind == "" {
+	if p.plain() && kind == "" {
 		size = p.limit + 1 // nothing is filtered or sorted, so one read fills the page
 	}
 	after := p.start()
@@ -56,7 +56,7 @@ func (a *backend) listBindings(r *http.Request) (adminapi.BindingList, error) {
 				b.Filter = match.HideToken(b.Filter)
 			}
 			ofKind := kind == "" || internal == (kind == "subscription")
-			if ofKind && p.matches(b.Filter, b.Queue) {
+			if p.matches(b.Filter, b.Queue) && ofKind {
 				more = p.add(bindingKey(b, p.sort, after), apiBinding(b))
 			}
 		}
@@ -64,7 +64,7 @@ func (a *backend) listBindings(r *http.Request) (adminapi.BindingList, error) {
 	}
 
 	var list adminapi.BindingList
-	list.Bindings, list.Next = p.page()
+	list.Bindings, list.Next, list.Count = p.page()
 	return list, nil
 }
 
@@ -160,22 +160,61 @@ func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (admi
 }
 
 func (a *backend) listRetained(r *http.Request) (adminapi.RetainedList, error) {
-	limit, err := queryInt(r, "limit", 10, maxRetained)
+	p, err := newPager[string](r, maxRetained, "topic", "published")
 	if err != nil {
 		return adminapi.RetainedList{}, err
 	}
-	q := r.URL.Query()
-	filter := q.Get("filter")
-	after := q.Get("after")
-	if filter == "" {
-		filter = "#"
-	}
+	filter := cmp.Or(r.URL.Query().Get("filter"), "#")
 	if err := checkFilter(filter); err != nil {
 		return adminapi.RetainedList{}, err
 	}
-	list, err := a.retainedPage(r.Context(), callerOf(r).memory, filter, after, limit)
+	var list adminapi.RetainedList
+	if p.plain() {
+		list, err = a.retainedPage(r.Context(), callerOf(r).memory, filter, p.start(), p.limit)
+	} else {
+		list, err = a.selectRetained(r.Context(), callerOf(r).memory, filter, p)
+	}
 	list.Warning = match.TopicHint(filter)
 	return list, err
+}
+
+// selectRetained is like retainedPage for a list that is searched, sorted or counted. It selects the topics first, so
+// that it holds only the bodies of the page.
+func (a *backend) selectRetained(
+	ctx context.Context, memory *chargedWriter, filter string, p *pager[string],
+) (list adminapi.RetainedList, err error) {
+	err = a.client.Retained().Visit(ctx, filter, p.start(), func(topic string, m *core.Stored) bool {
+		p.work += len(m.Body) >> 10 // each KiB takes about as long to read as another item
+		key := listKey{text: topic}
+		if p.sort == "published" {
+			key.score = float64(m.EnqueuedAt)
+		}
+		return !p.matches(topic) || p.add(key, topic)
+	})
+	size := 0
+	for i := 0; i < min(len(p.items), p.limit) && err == nil; i++ {
+		err = a.client.Retained().Revisit(ctx, p.items[i], "", func(topic string, m *core.Stored) bool {
+			if !addRetained(&list, &size, memory, topic, m) {
+				p.limit = i
+			}
+			return false
+		})
+	}
+	_, list.Next, list.Count = p.page()
+	return list, err
+}
+
+// addRetained adds a message to a list whose bodies have the given size, and reports whether it fits. The first one
+// always does.
+func addRetained(list *adminapi.RetainedList, size *int, memory *chargedWriter, topic string, m *core.Stored) bool {
+	fits := *size+len(m.Body) <= maxResponseBytes && memory.grantMessage(int64(m.SizeBytes()))
+	if !fits && len(list.Retained) > 0 {
+		return false
+	}
+	*size += len(m.Body)
+	shown := displayedMessage(m, core.MessageState{})
+	list.Retained = append(list.Retained, adminapi.Retained{Topic: topic, Message: shown})
+	return true
 }
 
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
@@ -185,19 +224,8 @@ func (a *backend) retainedPage(
 	size := 0
 	more := false
 	err = a.client.Retained().Visit(ctx, filter, after, func(topic string, m *core.Stored) bool {
-		fits := len(list.Retained) < limit &&
-			size+len(m.Body) <= maxResponseBytes &&
-			memory.grantMessage(int64(m.SizeBytes()))
-		if !fits && len(list.Retained) > 0 {
-			more = true
-			return false
-		}
-		size += len(m.Body)
-		list.Retained = append(list.Retained, adminapi.Retained{
-			Topic:   topic,
-			Message: displayedMessage(m, core.MessageState{}),
-		})
-		return true
+		more = len(list.Retained) >= limit || !addRetained(&list, &size, memory, topic, m)
+		return !more
 	})
 	if more {
 		list.Next = list.Retained[len(list.Retained)-1].Topic

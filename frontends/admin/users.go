@@ -51,8 +51,8 @@ func clientName(subject string) (string, bool) {
 
 func (d definitionsAPI) listUsers(_ *backend, r *http.Request) (adminapi.UserList, error) {
 	convert := func(e definitions.Entry) adminapi.User { return d.user(e.Name) }
-	users, next, err := listDefinitions(d, r, convert, userKinds...)
-	return adminapi.UserList{Users: users, Next: next}, err
+	users, next, count, err := listDefinitions(d, r, convert, userKinds...)
+	return adminapi.UserList{Users: users, Next: next, Count: count}, err
 }
 
 func (d definitionsAPI) getUser(_ *backend, r *http.Request) (adminapi.User, error) {
@@ -269,7 +269,7 @@ func (d definitionsAPI) listAccessKeys(_ *backend, r *http.Request) (adminapi.Ac
 			unreadable = p.Names
 		}
 	}
-	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
+	keys, next, count, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
 		user := definitions.KeyUser(e)
 		_, isUnreadable := slices.BinarySearch(unreadable, e.Name)
 		return adminapi.AccessKey{
@@ -280,7 +280,7 @@ func (d definitionsAPI) listAccessKeys(_ *backend, r *http.Request) (adminapi.Ac
 			Unreadable: isUnreadable,
 		}
 	}, definitions.KindAccessKey)
-	return adminapi.AccessKeyList{AccessKeys: keys, Next: next}, err
+	return adminapi.AccessKeyList{AccessKeys: keys, Next: next, Count: count}, err
 }
 
 // accessKeyOp returns the Op that stores the key, and the secret if it had to be generated.
@@ -335,8 +335,8 @@ func quotaOp(q adminapi.Quota) definitions.Op {
 }
 
 func (d definitionsAPI) listQuotas(_ *backend, r *http.Request) (adminapi.QuotaList, error) {
-	quotas, next, err := listDefinitions(d, r, apiQuota, definitions.KindQuota)
-	return adminapi.QuotaList{Quotas: quotas, Next: next}, err
+	quotas, next, count, err := listDefinitions(d, r, apiQuota, definitions.KindQuota)
+	return adminapi.QuotaList{Quotas: quotas, Next: next, Count: count}, err
 }
 
 func (d definitionsAPI) putQuota(a *backend, r *http.Request, b rawBody[adminapi.Quota]) (adminapi.Applied, error) {

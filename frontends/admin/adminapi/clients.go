@@ -12,8 +12,8 @@ var ListConnections = Operation[None, ConnectionList]{
 	ID: "listConnections", Tag: "clients",
 	Summary: "List client connections",
 	Parameters: []Parameter{
-		pageLimit, pageAfter, listSearch, connectionOrder, listReverse, byProtocol, byUser, byClientID, byRemote,
-		byQueue,
+		pageLimit, pageAfter, listSearch, connectionOrder, listReverse, listCount, byProtocol, byUser, byClientID,
+		byRemote, byQueue,
 	},
 	Result: "A page of connections.",
 }
@@ -80,8 +80,8 @@ var ListConsumers = Operation[None, ConnectionList]{
 	Summary:     "List the connections that consume a queue",
 	Description: "The counts in each connection cover only this queue.",
 	Parameters: []Parameter{
-		queueName, pageLimit, pageAfter, listSearch, connectionOrder, listReverse, byProtocol, byUser, byClientID,
-		byRemote,
+		queueName, pageLimit, pageAfter, listSearch, connectionOrder, listReverse, listCount, byProtocol, byUser,
+		byClientID, byRemote,
 	},
 	Result: "A page of connections.",
 	Errors: []int{404},
@@ -102,9 +102,11 @@ var ListSessions = Operation[None, SessionList]{
 			Schema:      "enum: [id, messages, unacked], default: id",
 		},
 		listReverse,
+		listCount,
 		byProtocol,
 		byUser,
 		byClientID,
+		{Name: "state", Description: "Match only sessions in this state.", Schema: "enum: [connected, offline]"},
 	},
 	Result: "A page of sessions.",
 }
@@ -126,7 +128,8 @@ type ConnectionList struct {
 	Connections []Connection `json:"connections"`
 	Total       int          `json:"total"` // number of matching connections on all pages
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 	// Shards that did not respond. Their connections are neither listed nor counted.
 	MissingShards []int `json:"missing_shards,omitempty"`
 }
@@ -187,7 +190,8 @@ type ClosedConnections struct {
 type SessionList struct {
 	Sessions []Session `json:"sessions"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 }
 
 // Session is a persistent session or a durable subscription.

@@ -19,7 +19,7 @@ var ListUsers = Operation[None, UserList]{
 	ID: "listUsers", Tag: "definitions",
 	Summary:     "List the users",
 	Description: "Lists every name that has a password or an admin role, or is disabled.",
-	Parameters:  []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Parameters:  []Parameter{pageLimit, pageAfter, listSearch, listReverse, listCount},
 	Result:      "A page of users.",
 }
 
@@ -103,7 +103,7 @@ var ListAccessKeys = Operation[None, AccessKeyList]{
 	Role: RoleAdmin, Action: "definitions.list", Audit: AuditNever,
 	ID: "listAccessKeys", Tag: "definitions",
 	Summary:    "List the access keys",
-	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse, listCount},
 	Result:     "A page of access keys.",
 }
 
@@ -136,7 +136,7 @@ var ListPermissions = Operation[None, PermissionList]{
 	Role: RoleAdmin, Action: "definitions.list", Audit: AuditNever,
 	ID: "listPermissions", Tag: "definitions",
 	Summary:    "List the permissions",
-	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse, listCount},
 	Result:     "A page of permissions.",
 }
 
@@ -183,7 +183,7 @@ var ListQuotas = Operation[None, QuotaList]{
 	Role: RoleMonitor, Action: "definitions.list",
 	ID: "listQuotas", Tag: "definitions",
 	Summary:    "List the quotas",
-	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse, listCount},
 	Result:     "A page of quotas.",
 }
 
@@ -222,9 +222,16 @@ var ListPolicies = Operation[None, PolicyList]{
 	Role: RoleMonitor, Action: "definitions.list",
 	ID: "listPolicies", Tag: "definitions",
 	Summary:     "List the policies",
-	Description: "The list is in order of precedence.",
-	Parameters:  []Parameter{pageLimit, pageAfter, listSearch, listReverse},
-	Result:      "A page of policies.",
+	Description: "By default, the list is in order of precedence.",
+	Parameters: []Parameter{
+		pageLimit, pageAfter, listSearch, listReverse, listCount,
+		{
+			Name:        "sort",
+			Description: "The order.",
+			Schema:      "enum: [precedence, name], default: precedence",
+		},
+	},
+	Result: "A page of policies.",
 }
 
 var GetPolicy = Operation[None, Policy]{
@@ -351,8 +358,9 @@ type User struct {
 
 // UserList is a page of users.
 type UserList struct {
-	Users []User `json:"users"`
-	Next  string `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Users []User     `json:"users"`
+	Next  string     `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Count *ListCount `json:"count,omitzero"`
 }
 
 // NewUser is a user to add.
@@ -386,6 +394,7 @@ type AccessKey struct {
 type AccessKeyList struct {
 	AccessKeys []AccessKey `json:"access_keys"`
 	Next       string      `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Count      *ListCount  `json:"count,omitzero"`
 }
 
 // NewAccessKey is an access key to add.
@@ -410,6 +419,7 @@ type Permission struct {
 type PermissionList struct {
 	Permissions []Permission `json:"permissions"`
 	Next        string       `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Count       *ListCount   `json:"count,omitzero"`
 }
 
 // AccessTest is an operation of a client.
@@ -486,8 +496,9 @@ func (s *ByteSize) UnmarshalJSON(b []byte) error {
 
 // QuotaList is a page of quotas.
 type QuotaList struct {
-	Quotas []Quota `json:"quotas"`
-	Next   string  `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Quotas []Quota    `json:"quotas"`
+	Next   string     `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Count  *ListCount `json:"count,omitzero"`
 }
 
 // Policy is a destination policy. The settings object has only the settings that the policy sets.
@@ -504,8 +515,9 @@ type Policy struct {
 
 // PolicyList is a page of policies.
 type PolicyList struct {
-	Policies []Policy `json:"policies"`
-	Next     string   `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Policies []Policy   `json:"policies"`
+	Next     string     `json:"next,omitzero"` // the cursor of the next page, if there is one
+	Count    *ListCount `json:"count,omitzero"`
 }
 
 // DefinitionsFile holds everything but secrets and queued messages.

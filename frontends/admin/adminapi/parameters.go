@@ -58,6 +58,12 @@ var (
 		Type:        "boolean",
 		Schema:      "default: false",
 	}
+	listCount = Parameter{
+		Name:        "count",
+		Description: "Also count the entries, and find the previous page. This reads the list from its start.",
+		Type:        "boolean",
+		Schema:      "default: false",
+	}
 	dryRun = Parameter{
 		Name:        "dry_run",
 		Description: "Only validate the change and report its discards and effects.",

@@ -24,8 +24,15 @@ var ListDeadLetterQueues = Operation[None, DeadLetters]{
 	Summary: "List dead-letter queues",
 	Description: "Includes ActiveMQ.DLQ and bridge.DLQ, and their FIFO forms, if they exist. For the sources and " +
 		"causes of the messages in a queue, see listFailures.",
-	Parameters: []Parameter{smallPageLimit, pageAfter},
-	Result:     "A page of dead-letter queues.",
+	Parameters: []Parameter{
+		smallPageLimit, pageAfter, listSearch, listReverse, listCount,
+		{
+			Name:        "sort",
+			Description: "The order. The default is the fastest. With messages, the largest queue comes first.",
+			Schema:      "enum: [stored, name, messages], default: stored",
+		},
+	},
+	Result: "A page of dead-letter queues.",
 }
 
 var ListQueues = Operation[None, QueueList]{
@@ -38,11 +45,13 @@ var ListQueues = Operation[None, QueueList]{
 		pageAfter,
 		listSearch,
 		{
-			Name:        "sort",
-			Description: "The order of all queues. Except with name, the highest value comes first.",
-			Schema:      "enum: [name, messages, in_flight, age, in_rate, out_rate], default: name",
+			Name: "sort",
+			Description: "The order of all queues. Except with name, the highest value comes first. With attention, " +
+				"the queues that getOverview lists as needing it come first, and the others follow by name.",
+			Schema: "enum: [name, messages, in_flight, age, in_rate, out_rate, attention], default: name",
 		},
 		listReverse,
+		listCount,
 		{Name: "prefix", Description: "List only names with this prefix."},
 		{
 			Name:        "internal",
@@ -298,7 +307,8 @@ type CreateQueueRequest struct {
 type QueueList struct {
 	Queues []Queue `json:"queues"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 }
 
 // Attention says why a queue needs attention. Its explanation has the details.
@@ -380,7 +390,8 @@ type QueueLoad struct {
 type DeadLetters struct {
 	Queues []DeadLetterQueue `json:"queues"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 }
 
 // DeadLetterQueue is a dead-letter queue.

@@ -15,8 +15,15 @@ var ListSchedules = Operation[None, ScheduleList]{
 	Summary: "List schedules",
 	Description: "Includes the schedules that clients have created with headers. Only operators see messages, " +
 		"and only those of named schedules.",
-	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
-	Result:     "A page of schedules, sorted by name.",
+	Parameters: []Parameter{
+		pageLimit, pageAfter, listSearch, listReverse, listCount,
+		{
+			Name:        "sort",
+			Description: "The order. With next, the earliest run comes first.",
+			Schema:      "enum: [name, next], default: name",
+		},
+	},
+	Result: "A page of schedules.",
 }
 
 var PutSchedule = Operation[ScheduleRequest, None]{
@@ -78,5 +85,6 @@ type Schedule struct {
 type ScheduleList struct {
 	Schedules []Schedule `json:"schedules"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 }

@@ -20,6 +20,7 @@ var ListBindings = Operation[None, BindingList]{
 			Schema:      "enum: [stored, filter, queue], default: stored",
 		},
 		listReverse,
+		listCount,
 		{
 			Name:        "kind",
 			Description: "List only the bindings of ordinary queues or only those of sessions.",
@@ -80,11 +81,15 @@ var ListRetainedMessages = Operation[None, RetainedList]{
 	ID: "listRetainedMessages", Tag: "topics",
 	Summary: "List retained messages",
 	Parameters: []Parameter{
-		smallPageLimit,
-		pageAfter,
+		smallPageLimit, pageAfter, listSearch, listReverse, listCount,
+		{
+			Name:        "sort",
+			Description: "The order. With published, the newest message comes first.",
+			Schema:      "enum: [topic, published], default: topic",
+		},
 		{Name: "filter", Description: "Topic filter.", Schema: "default: '#'"},
 	},
-	Result: "A page of retained messages, sorted by topic.",
+	Result: "A page of retained messages. A search looks only at their topics.",
 }
 
 var DeleteRetainedMessages = Operation[None, RetainedDeleted]{
@@ -156,7 +161,8 @@ type Binding struct {
 type BindingList struct {
 	Bindings []Binding `json:"bindings"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 }
 
 // TopicRequest holds messages to publish to a topic.
@@ -222,7 +228,8 @@ type Retained struct {
 type RetainedList struct {
 	Retained []Retained `json:"retained"`
 	// The after parameter for the next page. Absent on the last page.
-	Next string `json:"next,omitempty"`
+	Next  string     `json:"next,omitempty"`
+	Count *ListCount `json:"count,omitzero"`
 	// The right spelling, if the topic has that of another protocol.
 	Warning string `json:"warning,omitempty"`
 }

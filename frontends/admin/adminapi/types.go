@@ -63,3 +63,12 @@ type ErrorResponse struct {
 
 // CodeStandby is the Error.Code with which a standby on a shared directory responds to every API request.
 const CodeStandby = "standby"
+
+// ListCount is the length of a list and the position of a page in it. A list has it only with the parameter count.
+type ListCount struct {
+	Total   int  `json:"total"`            // matching entries on all pages
+	Partial bool `json:"partial,omitzero"` // the list is too long to count, so the total is a lower bound
+	Offset  int  `json:"offset"`           // matching entries before this page
+	// The after parameter for the previous page. Absent if that is the first page, or if the offset is 0.
+	Previous string `json:"previous,omitempty"`
+}

@@ -10,8 +10,18 @@ export const uniqueID = () => `x${++ids}`;
 
 export const link = (to, ...text) => el('a', { href: to }, ...text);
 
+// readableName shows the spaces and non-ASCII letters that the name of a session's queue has as percent escapes.
+export function readableName(queue) {
+  if (!/^(mqtt|dsub)\//.test(queue)) return queue;
+  try {
+    return queue.replace(/(%20|%[89A-F][0-9A-F])+/g, decodeURIComponent);
+  } catch {
+    return queue; // the escapes are not UTF-8
+  }
+}
+
 // queueLink returns a link to a queue's page.
-export const queueLink = (queue, ...text) => link(queueHash(queue), ...(text.length ? text : [queue]));
+export const queueLink = (queue, ...text) => link(queueHash(queue), ...(text.length ? text : [readableName(queue)]));
 export const queueHash = (queue, part = '') => `#/queues/${encodeURIComponent(queue)}${part && `/${part}`}`;
 
 // code renders a code block with a Copy button.
@@ -42,11 +52,11 @@ const kind = (column) => (column.startsWith('#') ? 'number' : column ? null : 'a
 export function table(label, columns) {
   const body = el('tbody');
   const head = columns.map((c) => el('th', { scope: 'col', class: kind(c) }, c.replace('#', '') || el('span', { class: 'hidden' }, 'Actions')));
-  return { body, node: el('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': label }, el('table', {}, el('thead', {}, el('tr', {}, head)), body)) };
+  return { body, node: el('div', { class: 'scroll cards', tabindex: 0, role: 'region', 'aria-label': label }, el('table', {}, el('thead', {}, el('tr', {}, head)), body)) };
 }
 
-// row creates a table row from strings or nodes. setText(i, text) updates cell i. On a phone, a table within the
-// class "cards" shows each cell's data-label in place of the header.
+// row creates a table row from strings or nodes. setText(i, text) updates cell i. On a phone, each cell shows its
+// data-label in place of the header.
 export function row(cells, columns) {
   const made = cells.map((cell, i) => el('td', { class: kind(columns[i]), 'data-label': columns[i].replace('#', '') || null }, cell));
   return { node: el('tr', {}, made), setText: (i, text) => setText(made[i], text) };

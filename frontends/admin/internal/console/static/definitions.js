@@ -36,6 +36,7 @@ export function definitionList({ about, columns, cells, actions, tools, ...optio
   const source = (entry) => el('span', { class: 'source' }, sourceText(entry.source));
   const buttons = (entry) => el('div', { class: 'buttons needs-admin' }, actions(entry).filter(Boolean).map(([label, run]) => button(label, run)));
   const list = pagedList({
+    orders: { [columns[0]]: 'name' }, sorted: 'name',
     ...options, columns: all, field: options.endpoint.replace('-', '_'), key: (entry) => JSON.stringify(entry),
     makeRow: (entry) => row([...cells(entry), source(entry), buttons(entry)], all),
   });

@@ -7,7 +7,7 @@ import { changeDialog, definitionList, linesInput, readOnly, requestConfirmed, s
 import { cli, flatten } from './format.js';
 
 export const policiesPage = (_, query, app) => definitionList({
-  title: 'Policies', base: '#/policies', endpoint: 'policies', query, refresh: app.refresh,
+  title: 'Policies', base: '#/policies', endpoint: 'policies', query, refresh: app.refresh, sorted: 'precedence',
   nothing: 'No policies. A policy gives settings to every queue that matches a pattern.',
   about: 'For each setting, the first matching policy in this list wins, unless the queue has its own value.',
   columns: ['Name', 'Pattern', 'Applies to', '#Order', 'Settings'],

@@ -13,6 +13,7 @@ const orders = { Queue: 'name', '#Messages': 'messages', '#In flight': 'in_fligh
 export function queuesPage(query, { refresh }) {
   const list = pagedList({
     title: 'Queues', base: '#/queues', query, refresh, endpoint: 'queues', field: 'queues', columns, orders, sorted: 'name',
+    initial: 'attention',
     key: (q) => q.name, makeRow: queueRow, nothing: 'No queues yet. Add one here, or see the Overview page for client examples.',
   });
   const incomplete = partialWarning();

@@ -13,6 +13,7 @@ const columns = ['Name', 'When', 'Sends to', 'Next run', 'User', ''];
 export function schedulesPage(_, query, { refresh }) {
   const list = pagedList({
     title: 'Schedules', base: '#/schedules', endpoint: 'schedules', field: 'schedules', query, columns, refresh,
+    orders: { Name: 'name', 'Next run': 'next' }, sorted: 'name',
     key: (s) => JSON.stringify({ ...s, next: null }), makeRow: (s) => scheduleRow(s, refresh),
     nothing: 'No schedules. A schedule sends a message to a queue or topic at the times of a cron expression.',
   });

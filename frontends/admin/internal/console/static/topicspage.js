@@ -101,6 +101,7 @@ function retainedTab(query, app) {
   const columns = ['Topic', 'Message', '#Published'];
   const list = pagedList({
     title: 'Retained messages', base: '#/topics/retained', query, refresh, columns, endpoint: 'topics/retained', field: 'retained',
+    orders: { Topic: 'topic', '#Published': 'published' }, sorted: 'topic',
     nothing: 'No retained messages. Publish with "Retain" to store the latest message for a topic.',
     key: (r) => `${r.topic} ${r.message.id}`,
     makeRow: ({ topic, message }) => row([el('code', {}, topic), preview(message), timestamp(message.enqueued_at)], columns),
