@@ -121,6 +121,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/servers bindfs btrfs-progs e2fsprogs nginx xfsprogs
 	.ci/workers
 	.ci/lambda
+	.ci/keycloak
 	.ci/tier Slow -p 1
 	LEASEMQ_ENTRY_SHARD=0 .ci/tier AcrossShards -parallel 1
 	LEASEMQ_ENTRY_SHARD=1 .ci/tier AcrossShards -parallel 1

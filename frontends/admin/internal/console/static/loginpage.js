@@ -7,35 +7,48 @@ import { failureNotice, form } from './dialog.js';
 
 const consoleURL = new URL('.', location.href).href;
 const returnKey = 'page before login';
-let ssoError = null; // why the single sign-on that led to this page load failed
+const ssoButton = button('Log in with single sign-on', () => withProvider(startSingleSignOn), 'main');
+const ssoWaiting = el('p', { class: 'about', role: 'status', hidden: true }, 'Waiting for the single sign-on provider…');
+const ssoFailed = problem();
 
 // singleSignOn renders the button that leads to the OpenID Connect provider, if the broker has one.
 function singleSignOn() {
-  const failed = problem();
-  failed.setText(ssoError);
-  const start = async () => {
-    failed.setText(null);
-    const { url } = await request('POST', 'oidc', { redirect_url: consoleURL });
-    sessionStorage.setItem(returnKey, location.hash);
-    location.assign(url);
-  };
-  const node = el('div', { class: 'sso', hidden: true }, button('Log in with single sign-on', () => start().catch(failed.setText), 'main'), failed.node);
+  const node = el('div', { class: 'sso', hidden: true }, ssoButton, ssoWaiting, ssoFailed.node);
   get('oidc').then(({ enabled }) => { node.hidden = !enabled; }, (err) => failureNotice(err));
   return node;
 }
 
-// finishSingleSignOn starts a session if the URL holds the provider's response, and restores the page that the user
-// asked for.
-export async function finishSingleSignOn() {
+// withProvider runs a step for which the broker asks the provider. The rest of the login page stays usable meanwhile.
+async function withProvider(step) {
+  ssoFailed.setText(null);
+  ssoButton.disabled = true;
+  ssoWaiting.hidden = false;
+  await step().catch(ssoFailed.setText);
+  ssoButton.disabled = false;
+  ssoWaiting.hidden = true;
+}
+
+async function startSingleSignOn() {
+  const { url } = await request('POST', 'oidc', { redirect_url: consoleURL });
+  sessionStorage.setItem(returnKey, location.hash);
+  location.assign(url);
+}
+
+// finishSingleSignOn does nothing unless the URL holds the provider's response. It then restores the URL that the user
+// asked for, and starts a session in the background.
+export function finishSingleSignOn() {
   const { code, state, iss, error, error_description: description } = Object.fromEntries(new URLSearchParams(location.search));
   if (!code && !error) return;
   const page = sessionStorage.getItem(returnKey);
   sessionStorage.removeItem(returnKey);
   history.replaceState(null, '', consoleURL + (page ?? ''));
   if (code) {
-    await request('PUT', 'oidc', { redirect_url: consoleURL, code, state: state ?? '', iss }).catch((err) => { ssoError = err; });
+    withProvider(async () => {
+      await request('PUT', 'oidc', { redirect_url: consoleURL, code, state: state ?? '', iss });
+      location.reload();
+    });
   } else if (page !== null) { // otherwise, any link could put its own text on the login page
-    ssoError = new Error(`the provider refused the login: ${description ?? error}`);
+    ssoFailed.setText(new Error(`the provider refused the login: ${description ?? error}`));
   }
 }
 
