@@ -628,7 +628,7 @@ async function checkPayloads() {
   await button("Cancel", page.getByRole("dialog")).click();
 
   await follow("Admin");
-  for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Backups"]) {
+  for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Definitions", "Backups"]) {
     await follow(tab);
     await page.locator(".tabs [aria-current]", { hasText: tab }).waitFor();
     await page.locator("main .about").last().waitFor();
@@ -967,7 +967,7 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
   await accessible("the policies");
   assert.deepEqual(await links("Pages"), ["Overview", "Queues", "Dead letters", "Topics", "Clients", "Admin"]);
-  assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Backups"]);
+  assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Definitions", "Backups"]);
   await page.evaluate(() => { location.hash = "#/bridges"; });
   await page.getByText("No bridges are configured.").waitFor();
   await create("orders.eu");

@@ -13,6 +13,7 @@
 //
 //	app.js          routing and the polling loop
 //	navigation.js   sections and their tabs
+//	consoles.js     links to the consoles of the other nodes
 //	api.js          admin API client
 //	dom.js          element creation; never parses text as markup
 //	chart.js        charts of the history that the broker records

@@ -13,7 +13,9 @@ import { backupsPage } from './backupspage.js';
 import { bridgesPage } from './bridgespage.js';
 import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
+import { otherConsoles } from './consoles.js';
 import { deadLettersPage } from './deadletterspage.js';
+import { definitionsPage } from './definitionspage.js';
 import { finishSingleSignOn, identify, loginPage } from './loginpage.js';
 import { navigation } from './navigation.js';
 import { overviewPage } from './overviewpage.js';
@@ -30,6 +32,7 @@ const pollInterval = 2000; // milliseconds
 const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
 // If polls are slow, poll less often: the pause after a poll is at least this many times the poll's duration.
 const slowPollFactor = 10;
+const describeInterval = 30_000; // nodes can join, and a load balancer can switch to another node
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
 const pages = [
@@ -43,6 +46,7 @@ const pages = [
   { at: 'connections', open: connectionsPage },
   { at: 'sessions', open: sessionsPage },
   { at: 'users', open: usersPage },
+  { at: 'definitions', open: definitionsPage },
   { at: 'bridges', open: bridgesPage },
   { at: 'cluster', open: clusterPage },
   { at: 'shards', open: shardsPage },
@@ -51,7 +55,13 @@ const pages = [
 
 const main = document.getElementById('main');
 const link = document.getElementById('link');
-const node = {}; // response of GET /node; empty until it has loaded. The Cluster page adds "sharded".
+const since = el('span');
+const elsewhere = otherConsoles();
+fill(link, since, elsewhere.node);
+// node is the response of GET /node, and is empty until that has loaded. In a cluster, "cluster" is the latest response
+// of GET /cluster. The Cluster page adds "sharded".
+const node = {};
+let describedAt = -Infinity;
 let open = { end: new AbortController() };
 let loggedOut = false; // if true, the login page is shown instead of the requested page
 let due = false; // set by wake() to skip the next pause; cleared when a poll starts
@@ -111,8 +121,9 @@ async function loop() {
         show();
         continue;
       }
-      if (!node.version) await describe(page.end.signal);
-      await page.poll?.(page.end.signal);
+      if (offlineSince || began - describedAt > describeInterval) await describe(page.end.signal);
+      if (page.poll) await page.poll(page.end.signal);
+      else await get('node', {}, page.end.signal); // notices a lost connection or a new need to log in
       offlineSince = null;
       page.errorBanner.hidden = true;
       page.node.hidden = false;
@@ -125,7 +136,9 @@ async function loop() {
         if (err.status === 403) failureNotice(err); // the user has a valid client certificate but no admin role
         return; // stop polling; a successful login reloads the page
       }
-      if (err instanceof APIError) {
+      if (isOffline(err)) {
+        offlineSince ??= new Date();
+      } else if (err instanceof APIError) {
         offlineSince = null;
         page.errorBanner.hidden = false;
         setText(page.errorBanner, reason(err));
@@ -133,8 +146,6 @@ async function loop() {
         // page. Status 400 means invalid input, so show the page to let the user correct it.
         if (err.status === 404) page.node.hidden = true;
         if (err.status === 400) page.node.hidden = false;
-      } else if (err instanceof TypeError || err.name === 'TimeoutError') {
-        offlineSince ??= new Date();
       } else {
         console.error(err);
       }
@@ -142,7 +153,11 @@ async function loop() {
     open.navigation.update();
     draw(page);
     link.hidden = !offlineSince;
-    if (offlineSince) setText(link, `Not connected since ${offlineSince.toLocaleTimeString('sv')}.${page.node.hidden ? '' : ' The data shown may be out of date.'}`);
+    if (offlineSince) {
+      const stale = page.node.hidden ? '' : ' The data shown may be out of date.';
+      setText(since, `Not connected since ${offlineSince.toLocaleTimeString('sv')}.${stale}`);
+      elsewhere.update(node.cluster);
+    }
     const took = performance.now() - began;
     wait = offlineSince ? Math.min(maxPollInterval, wait * 1.5) : Math.max(pollInterval, slowPollFactor * took);
     if (page === open) await pause(wait);
@@ -151,6 +166,12 @@ async function loop() {
       await pause(maxPollInterval);
     }
   }
+}
+
+// isOffline reports whether an error means that the node did not respond, to the browser or to a reverse proxy.
+function isOffline(err) {
+  if (err instanceof APIError) return !err.code && [502, 503, 504].includes(err.status);
+  return err instanceof TypeError || err.name === 'TimeoutError';
 }
 
 // pause sleeps for the given number of milliseconds, or until wake() is called.
@@ -164,12 +185,23 @@ async function pause(wait) {
 
 async function describe(signal) {
   Object.assign(node, await get('node', {}, signal));
+  describedAt = performance.now();
+  // The other nodes must be known before this one fails. The page does not wait, because a dead node delays the status.
+  if (node.ack) get('cluster').then((cluster) => { node.cluster = cluster; }, () => { describedAt = -Infinity; });
   document.body.classList.toggle('clustered', !!node.ack);
   setText(document.getElementById('node'), [node.name, node.version].filter(Boolean).join(' · '));
   open.navigation.update();
 }
 
 addEventListener('hashchange', show);
+// Leaving the console would lose the result of a sent change, so the browser asks first. A login reloads the page itself.
+addEventListener('beforeunload', (e) => {
+  if (document.querySelector('dialog[closedby], main form[aria-busy="true"]:not(.login *)')) e.preventDefault();
+});
+document.querySelector('.skip').addEventListener('click', (e) => {
+  e.preventDefault(); // the fragment would be taken for a page
+  main.focus();
+});
 document.addEventListener('visibilitychange', wake);
 document.addEventListener('keydown', (e) => {
   const typing = e.target.closest?.('input, textarea, select, dialog');
@@ -181,6 +213,6 @@ document.addEventListener('keydown', (e) => {
   }
 });
 
-await finishSingleSignOn();
+finishSingleSignOn();
 show();
 loop();

@@ -1,8 +1,9 @@
 // The Cluster page shows node roles, disk and memory, replication lag and failover readiness.
 
 import { request, get } from './api.js';
-import { el, fill, setText, set, sync } from './dom.js';
-import { button, code, empty, field, metric, problem, row, table } from './components.js';
+import { el, setText, set, sync } from './dom.js';
+import { button, choice, code, empty, field, link, metric, row, table } from './components.js';
+import { consoleURL } from './consoles.js';
 import { dialog } from './dialog.js';
 import { bytes, cli, count } from './format.js';
 
@@ -15,33 +16,24 @@ export function clusterPage(_, __, { node, refresh }) {
   const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
   const list = table('Nodes', columns);
   list.node.classList.add('nodes');
-  const compared = el('div');
-  const failed = problem();
-  const verify = button('Verify replicas', async () => {
-    verify.disabled = true;
-    failed.setText(null);
-    fill(compared, el('p', { role: 'status' }, 'Computing a checksum of the data on each node. This may take a while.'));
-    try {
-      fill(compared, outcome(await request('POST', 'cluster/verify')));
-    } catch (err) {
-      fill(compared);
-      failed.setText(err);
-    }
-    verify.disabled = false;
-  });
   const standalone = empty('This node is standalone. A cluster needs two brokers and a witness, or three brokers. Run');
   standalone.append(' ', el('code', {}, 'broker cluster demo'), ' to try one locally.');
   const rest = el('div', { class: 'stack', hidden: true },
-    el('div', { class: 'tools needs-admin' }, button('Hand over', () => handover(refresh)), verify, button('Remove broker', () => remove(refresh))), failed.node, compared,
-    metrics, loss, problems, list.node, el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
+    el('div', { class: 'tools needs-admin' },
+      button('Hand over', () => handover(node.cluster, refresh)),
+      button('Verify replicas', verify),
+      button('Remove broker', () => remove(node.cluster, refresh))),
+    metrics, loss, problems, list.node, el('p', { class: 'about' }, "The name of another node opens that node's console."),
+    el('h2', {}, 'CLI equivalent'), code(`${cli('cluster status')}\n${cli('cluster verify')}`).node);
   return {
     title: 'Cluster',
     node: el('div', {}, standalone, rest),
     async poll(signal) {
       standalone.hidden = !!node.name;
-      rest.hidden = !node.name;
       if (!node.name) return;
       const st = await get('cluster', {}, signal);
+      rest.hidden = false;
+      node.cluster = st;
       node.sharded = st.shard > 0 || st.shards > 1;
       const replicas = st.log.replicas ?? [];
       sync(metrics, [
@@ -59,12 +51,18 @@ export function clusterPage(_, __, { node, refresh }) {
       sync(problems, st.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
       sync(list.body, st.nodes.map((n) => ({
         ...n,
+        role: roleOf(n),
+        url: consoleURL(st, n),
         replica: replicas.find((l) => n.log_member && l.name === n.node)?.state,
         warning: st.problems.some((t) => t.endsWith(`: ${n.warning}`)) ? 'see above' : n.warning,
-      })), (n) => n.node, nodeRow);
+      })), (n) => `${n.node} ${n.url}`, nodeRow);
     },
   };
 }
+
+// roleOf returns the role to show. The API lists a broker that does not respond as a standby, unless log records are
+// still arriving from it as the primary.
+const roleOf = (n) => (n.reachable || n.role === 'primary' ? n.role : 'unreachable');
 
 // failoverRisk describes what would happen if the primary failed now. It returns [CSS class, text].
 function failoverRisk(st, syncMode) {
@@ -91,11 +89,13 @@ function gauge(label) {
 function nodeRow(n) {
   const disk = gauge(`Disk of ${n.node}`);
   const memory = gauge(`Memory of ${n.node}`);
-  const first = [el('code', {}, n.node), '', disk.node, memory.node];
+  const role = el('span');
+  const first = [n.url ? link(n.url, n.node) : el('code', {}, n.node), role, disk.node, memory.node];
   const r = row([...first, ...columns.slice(first.length).map(() => '')], columns);
   return { node: r.node, update(next) {
     const { usage = {} } = next;
-    r.setText(1, next.role);
+    setText(role, next.role);
+    set(role, 'class', !next.reachable && 'failing');
     disk.update(usage.disk_total_bytes - usage.disk_free_bytes, usage.disk_total_bytes);
     memory.update(usage.memory_bytes, usage.memory_limit_bytes);
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
@@ -107,13 +107,26 @@ function nodeRow(n) {
   } };
 }
 
-const outcome = (v) => [
-  el('p', { role: 'status' }, v.equal ? `All replicas match at position ${count(v.sequence)} of the log.` : `Replicas differ or did not respond at position ${count(v.sequence)} of the log.`),
-  el('dl', { class: 'properties' }, v.nodes.map((n) => [el('dt', {}, n.node), el('dd', {}, n.error ?? n.sha256)])),
-];
+const verify = () => dialog({
+  title: 'Verify replicas', label: 'Verify', cancelable: true,
+  about: 'Computes a checksum of the data on each broker, and compares them. This may take a while.',
+  command: () => cli('cluster verify'),
+  async run() {
+    const { equal, sequence, nodes } = await request('POST', 'cluster/verify');
+    const at = `at position ${count(sequence)} of the log.`;
+    if (equal) return `All replicas match ${at}`;
+    return el('span', { class: 'result' }, el('span', { class: 'problem' }, `Replicas differ or did not respond ${at}`),
+      nodes.map((n) => el('code', {}, `${n.node}: ${n.error ?? n.sha256}`)));
+  },
+});
 
-async function remove(refresh) {
-  const broker = el('select', { required: true }, el('option', { value: '' }, 'select a broker'));
+function remove({ nodes }, refresh) {
+  const removable = nodes.filter((n) => !n.log_member);
+  const broker = choice([
+    ['', removable.length ? 'select a broker' : 'none: every node holds a log replica'],
+    ...removable.map((n) => [n.node, `${n.node} (${roleOf(n)})`]),
+  ]);
+  broker.required = true;
   dialog({
     title: 'Remove broker',
     about: 'The broker stops, and can join again only with an empty data directory. Nodes that hold a log replica cannot be removed.',
@@ -125,14 +138,12 @@ async function remove(refresh) {
       return `Removed ${broker.value}.`;
     },
   });
-  const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
-  const removable = nodes.filter((n) => !n.log_member);
-  if (nodes.length && !removable.length) setText(broker.firstChild, 'none: every node holds a log replica');
-  broker.append(...removable.map((n) => el('option', { value: n.node }, `${n.node} (${n.role})`)));
 }
 
-async function handover(refresh) {
-  const to = el('select', {}, el('option', { value: '' }, 'any standby'));
+function handover({ nodes }, refresh) {
+  const standbys = nodes.filter((n) => roleOf(n) === 'standby').map((n) => [n.node, n.node]);
+  const to = choice([['', standbys.length ? 'any standby' : 'none: no standby is reachable'], ...standbys]);
+  to.required = !standbys.length;
   dialog({
     title: 'Hand over', about: 'The primary commits its pending writes and a standby is promoted. Clients are briefly interrupted.',
     label: 'Hand over', fields: [field('New primary', to)],
@@ -140,9 +151,7 @@ async function handover(refresh) {
     async run() {
       await request('POST', 'cluster/handover', to.value ? { to: to.value } : {});
       refresh();
-      return 'Handover complete.';
+      return `Handed over to ${to.value || 'a standby'}.`;
     },
   });
-  const { nodes } = await get('cluster').catch(() => ({ nodes: [] }));
-  to.append(...nodes.filter((n) => n.role === 'standby').map((n) => el('option', { value: n.node }, n.node)));
 }

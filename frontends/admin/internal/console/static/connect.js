@@ -16,7 +16,7 @@ const protocols = [
   { name: 'AMQP 1.0', key: 'amqp', tls: 'amqps', plain: 'amqp', spell: (q) => !special.test(q) && `queue://${q}` },
 ];
 
-const loopback = (host) => /^((.+\.)?localhost|127(\.\d+){3}|\[::1\])$/.test(host);
+export const loopback = (host) => /^((.+\.)?localhost|127(\.\d+){3}|\[::1\])$/.test(host);
 
 // endpoints returns a protocol's URLs, those with TLS first. A wildcard host, such as 0.0.0.0, is replaced by the host
 // that the browser used. A reader on another machine gets loopback addresses only if there are no others.

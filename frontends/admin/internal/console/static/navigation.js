@@ -28,6 +28,7 @@ const sections = [
     tab('users/quotas', 'Quotas'),
     tab('policies', 'Policies'),
     tab('schedules', 'Schedules'),
+    tab('definitions', 'Definitions', isAdmin),
     tab('bridges', 'Bridges', (node) => node.bridge?.enabled),
     tab('backups', 'Backups', (node) => node.backups),
   ] },
