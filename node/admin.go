@@ -68,6 +68,7 @@ func (n *Node) openAdmin() (err error) {
 			{Name: "configuration", Run: n.checkConfiguration, Public: n.summarizeConfiguration},
 		},
 	}
+	o.OperatorRoutes = n.plugins.Admin().OperatorRoutes
 	if !c.Storage.InMemory && !c.Cluster.Witness {
 		o.Backups = &backups{
 			store:       n.store,

@@ -61,7 +61,7 @@ type Host struct {
 	// Admin adds an HTTP handler to the admin API, below /api/v1/plugins/NAME. It takes an [http.ServeMux] pattern such
 	// as "GET /stats", and may be called only during Init. Clients need the admin role to use the handler.
 	//
-	// A standby serves these requests itself, unless the handler is a [StatusRoute].
+	// A standby serves these requests itself, unless the handler is a [StatusRoute] or an [OperatorRoute].
 	Admin func(pattern string, h http.Handler)
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
@@ -115,6 +115,16 @@ type BrokerAddress struct {
 // StatusRoute marks a handler for [Host.Admin] that reports on the work of a [Runner], and that changes nothing and shows no
 // secrets or messages. The monitor role may use it. Only the primary of shard 0 serves it, and other nodes forward to that.
 type StatusRoute struct{ http.Handler }
+
+// OperatorRoute marks a handler for [Host.Admin] that changes the state of a [Runner]. The operator role may use it. Like a
+// [StatusRoute], it runs on the primary of shard 0. Its pattern must have a method. A request has a JSON body of up to 1 MiB,
+// except that a DELETE has none.
+type OperatorRoute struct {
+	http.Handler
+	// Action names the change, such as "topic.delete". The audit log records it after the plugin's name and a dot, with the
+	// values of the pattern's wildcards as the resource.
+	Action string
+}
 
 // Broker gives access to the queues for one term, that is, until this node stops being the primary.
 type Broker interface {

@@ -2,6 +2,7 @@ package admin_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -29,6 +30,28 @@ func TestStatusRouteIsForMonitorsAndServedByThePrimary(t *testing.T) {
 		n.expect(403, "GET"+path+"links", bearer("none"))
 		n.expect(403, "POST"+path+"links", bearer("operator"))
 		n.expect(403, "GET"+path+"links/secret", bearer("operator"))
+	}
+}
+
+func TestOperatorRouteIsForOperatorsAndServedByThePrimary(t *testing.T) {
+	plugin := func(node string) func(*admin.Options) {
+		return func(o *admin.Options) {
+			o.Plugins = map[string]http.Handler{"p": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				fmt.Fprint(w, node, r.URL.Path, string(body))
+			})}
+			o.OperatorRoutes = map[string]map[string]string{"p": {"POST /links/{name}": "link.create"}}
+		}
+	}
+	primary := start(t, secured, plugin("primary"))
+	standby := serve(t, nil, secured, plugin("standby"), follows(listen(t, primary.server.ServeRelay).base))
+	for _, n := range []*node{primary, standby} {
+		const request = "POST /api/v1/plugins/p/links/a {}"
+		if _, body := n.expect(200, request, bearer("operator")); strings.TrimSpace(body) != "primary/links/a{}" {
+			t.Errorf("the route returned %q", body)
+		}
+		n.expect(403, request, bearer("monitor"))
+		n.expect(403, "PUT /api/v1/plugins/p/links/a {}", bearer("operator"))
 	}
 }
 

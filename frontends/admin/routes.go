@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net/http"
@@ -64,6 +65,9 @@ func (s *Server) routes(metrics http.Handler) []route {
 		all = append(all, s.pluginRoute(name, h))
 		for _, pattern := range s.options.StatusRoutes[name] {
 			all = append(all, s.statusRoute(s.pluginRoute(name, h), pattern))
+		}
+		for pattern, action := range s.options.OperatorRoutes[name] {
+			all = append(all, s.operatorRoute(s.pluginRoute(name, h), pattern, name+"."+action))
 		}
 	}
 	if s.options.Console {
@@ -293,14 +297,39 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 // statusRoute narrows a plugin's route to the pattern of a [plugins.StatusRoute].
 func (s *Server) statusRoute(all route, pattern string) route {
 	_, path, _ := strings.Cut(pattern, "/")
+	return extraRoute("GET", all.Path+path, adminapi.RoleMonitor, all.Action, s.atHomePrimary(all.handler))
+}
+
+// operatorRoute narrows a plugin's route to the pattern of a [plugins.OperatorRoute].
+func (s *Server) operatorRoute(all route, pattern, action string) route {
+	method, path, _ := strings.Cut(pattern, " /")
 	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var body []byte
+		var err error
+		if method == http.MethodDelete {
+			err = checkNoBody(r)
+		} else {
+			body, err = readBody(r, maxSettingsBytes)
+		}
+		if err != nil {
+			s.refuseBody(w, r, err)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		all.handler.ServeHTTP(w, r)
+	})
+	return extraRoute(method, all.Path+path, adminapi.RoleOperator, action, s.atHomePrimary(serve))
+}
+
+// atHomePrimary wraps a handler that only the primary of shard 0 may run. Other nodes relay the request.
+func (s *Server) atHomePrimary(h http.Handler) http.Handler {
+	return s.atHome(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.backend.Load() == nil {
 			s.relay(w, r)
 		} else {
-			all.handler.ServeHTTP(w, r)
+			h.ServeHTTP(w, r)
 		}
-	})
-	return extraRoute("GET", all.Path+path, adminapi.RoleMonitor, all.Action, s.atHome(serve))
+	}))
 }
 
 // trackedWriter records the status of a response.

@@ -108,6 +108,8 @@ type Options struct {
 	Plugins map[string]http.Handler
 	// StatusRoutes lists the patterns of each plugin's [plugins.StatusRoute] handlers, such as "GET /links".
 	StatusRoutes map[string][]string
+	// OperatorRoutes maps the patterns of each plugin's [plugins.OperatorRoute] handlers to their actions.
+	OperatorRoutes map[string]map[string]string
 	// ExplainQueue returns the findings of the plugins; see plugins.QueueExplainer. The function is optional.
 	ExplainQueue func(queue string) []plugins.Finding
 	// Console serves the web console at /console/ and redirects / to it.

@@ -173,6 +173,8 @@ type Admin struct {
 	Routes       map[string]http.Handler // by plugin name
 	StatusRoutes map[string][]string     // patterns, by plugin name
 	Metrics      prometheus.Gatherers
+	// OperatorRoutes holds the action of each pattern, by plugin name.
+	OperatorRoutes map[string]map[string]string
 }
 
 // Admin returns the contributions that [Set.Init] has collected.
@@ -189,13 +191,18 @@ func (s *Set) Init(host plugins.Host, clients Clients) error {
 	host.AuthRequired = s.logins.refusesAnonymous
 	host.Shared = new(plugins.Shared)
 	s.admin = Admin{Auth: host.Auth, Routes: map[string]http.Handler{}, StatusRoutes: map[string][]string{}}
+	s.admin.OperatorRoutes = map[string]map[string]string{}
 	for _, p := range s.enabled {
+		s.admin.OperatorRoutes[p.name] = map[string]string{}
 		mux := http.NewServeMux()
 		metrics := pluginRegistry{p, prometheus.NewRegistry()}
 		host.Metrics = metrics
 		host.Admin = func(pattern string, h http.Handler) {
 			mux.Handle(pattern, h)
-			if _, ok := h.(plugins.StatusRoute); ok {
+			switch h := h.(type) {
+			case plugins.OperatorRoute:
+				s.admin.OperatorRoutes[p.name][pattern] = h.Action
+			case plugins.StatusRoute:
 				s.admin.StatusRoutes[p.name] = append(s.admin.StatusRoutes[p.name], pattern)
 			}
 		}

@@ -102,6 +102,11 @@ func PluginStatus[Out any](plugin, path string) Operation[None, Out] {
 	return Operation[None, Out]{Method: "GET", Path: "/api/v1/plugins/" + plugin + "/" + path}
 }
 
+// PluginChange is like [PluginStatus] for a route that changes the plugin's state.
+func PluginChange[In, Out any](method, plugin, path string) Operation[In, Out] {
+	return Operation[In, Out]{Method: method, Path: "/api/v1/plugins/" + plugin + "/" + path}
+}
+
 // At fills the first remaining wildcard of the path. It panics if there is none.
 func (s Spec) At(value string) Spec {
 	before, rest, ok := strings.Cut(s.Path, "{")
