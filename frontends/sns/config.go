@@ -2,7 +2,6 @@ package sns
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -48,17 +47,9 @@ type Subscription struct {
 // Validate reports all invalid settings that the struct tags do not cover.
 func (c *Config) Validate() error {
 	var errs []error
-	// The errors are those of the API, which uses AWS's names and words.
-	plain := strings.NewReplacer(textInvalid, "",
-		"Endpoint Reason: ", "",
-		attrFilterPolicy+":", "filter_policy:",
-		attrRedrivePolicy+":", "dead_letter_queue:",
-		attrDeliveryPolicy+":", "delivery_policy:",
-		"Filter policy scope MessageAttributes does not support nested filter policy",
-		"a nested filter_policy needs filter_policy_scope: MessageBody")
 	report := func(err error, key string, args ...any) {
 		if err != nil {
-			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), plain.Replace(err.Error())))
+			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), plainText(err)))
 		}
 	}
 	_, err := parseAllowList(c.AllowedEndpoints, false)
@@ -90,6 +81,18 @@ func (c *Config) Validate() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// plainText rewords an error of the SNS API, which uses AWS's names, for the configuration and the admin API.
+func plainText(err error) string {
+	return strings.NewReplacer(textInvalid, "",
+		"Endpoint Reason: ", "",
+		"Attributes Reason: ", "",
+		attrFilterPolicy+":", "filter_policy:",
+		attrRedrivePolicy+":", "dead_letter_queue:",
+		attrDeliveryPolicy+":", "delivery_policy:",
+		"Filter policy scope MessageAttributes does not support nested filter policy",
+		"a nested filter_policy needs filter_policy_scope: MessageBody").Replace(err.Error())
 }
 
 // SpellingHints returns hints for the names that have the spelling of another protocol. The node shows them as warnings.
@@ -136,12 +139,9 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 	if (s.Queue == "") == (s.URL == "") {
 		return r, errors.New("set either queue or url")
 	}
-	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
-		isAddress := strings.HasPrefix(name, "arn:aws") || strings.Contains(name, "://")
-		valid := settings.ValidQueueName(name) && !isAddress
-		if name != "" && !valid {
-			return r, fmt.Errorf("invalid queue %q: use the queue's name, not its ARN or URL", name)
-		}
+	attributes, err := s.attributes(aws)
+	if err != nil {
+		return r, err
 	}
 	if s.URL != "" {
 		u, err := url.Parse(string(s.URL))
@@ -151,19 +151,31 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 		r.Protocol = u.Scheme
 		r.Endpoint = string(s.URL)
 	}
-	attributes := map[string]string{
-		attrRaw:            fmt.Sprint(s.Raw),
-		attrFilterPolicy:   s.FilterPolicy,
-		attrFilterScope:    cmp.Or(s.FilterPolicyScope, scopeAttributes),
-		attrDeliveryPolicy: s.DeliveryPolicy,
-	}
-	if s.DeadLetterQueue != "" {
-		policy, _ := json.Marshal(redrivePolicy{aws.ARN("", "sqs", s.DeadLetterQueue)}) // cannot fail
-		attributes[attrRedrivePolicy] = string(policy)
-	}
+	attributes[attrDeliveryPolicy] = s.DeliveryPolicy
 	if err := setEach(attributes, r.set); err != nil {
 		return r, err
 	}
-	_, err := parseSubscription(aws, r)
+	_, err = parseSubscription(aws, r)
 	return r, err
+}
+
+// attributes checks the names of the queues, and returns the SNS attributes apart from the delivery policy.
+func (s *Subscription) attributes(aws *awswire.Endpoint) (map[string]string, error) {
+	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
+		isAddress := strings.HasPrefix(name, "arn:aws") || strings.Contains(name, "://")
+		valid := settings.ValidQueueName(name) && !isAddress
+		if name != "" && !valid {
+			return nil, fmt.Errorf("invalid queue %q: use the queue's name, not its ARN or URL", name)
+		}
+	}
+	attributes := map[string]string{
+		attrRaw:           fmt.Sprint(s.Raw),
+		attrFilterPolicy:  s.FilterPolicy,
+		attrFilterScope:   cmp.Or(s.FilterPolicyScope, scopeAttributes),
+		attrRedrivePolicy: "",
+	}
+	if s.DeadLetterQueue != "" {
+		attributes[attrRedrivePolicy] = toJSON(redrivePolicy{aws.ARN("", "sqs", s.DeadLetterQueue)})
+	}
+	return attributes, nil
 }

@@ -104,8 +104,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	for _, outcome := range []string{outcomeDelivered, outcomeRetried, outcomeFailed} {
 		p.attempts.WithLabelValues(outcome)
 	}
-	host.Admin("GET /topics", plugins.StatusRoute{Handler: http.HandlerFunc(p.serveTopics)})
-	host.Admin("POST /signing-key", http.HandlerFunc(p.replaceKey))
+	p.addAdminRoutes()
 	if err := p.Reload(&p.config); err != nil {
 		return err
 	}
@@ -179,6 +178,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 		p.host.Logger.Warn("cannot load SNS topics; retrying", "error", err)
 	}
 	s := handler.(*service)
+	s.operator = client
 	p.running.Store(s)
 	defer p.running.Store(nil)
 	defer func() { p.client.Load().CloseIdleConnections() }()

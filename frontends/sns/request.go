@@ -129,14 +129,20 @@ func (r *request) serve() (name string, err error) {
 		return name, errUnsigned()
 	case a.publishes:
 		return name, a.run(r)
-	case a.prepare != nil:
+	}
+	return name, r.perform(a)
+}
+
+// perform runs an action that needs the lock.
+func (r *request) perform(a action) error {
+	if a.prepare != nil {
 		if err := a.prepare(r); err != nil {
-			return name, err
+			return err
 		}
 	}
-	err = r.locked(a.run)
+	err := r.locked(a.run)
 	// The action may have made or seen a change that is not durable yet.
-	return name, cmp.Or(awaitChanges(r.ctx, r.caller), err)
+	return cmp.Or(awaitChanges(r.ctx, r.caller), err)
 }
 
 func (r *request) locked(run func(*request) error) error {
@@ -311,6 +317,15 @@ func (p params) attributes() map[string]string {
 		m[item["key"]] = item["value"]
 	}
 	return m
+}
+
+// setAttributes sets the parameter Attributes.
+func (p params) setAttributes(attributes map[string]string) {
+	for i, name := range slices.Sorted(maps.Keys(attributes)) {
+		entry := "Attributes.entry." + strconv.Itoa(i+1)
+		p[entry+".key"] = name
+		p[entry+".value"] = attributes[name]
+	}
 }
 
 // setEach calls set for each attribute, in name order, until it fails.

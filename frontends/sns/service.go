@@ -51,7 +51,8 @@ const (
 type service struct {
 	*Plugin
 	broker   *core.Client
-	topics   sync.Map // name to *topic; Publish reads it without the lock
+	operator *core.Client // the caller of an adminRequest; set before Plugin.running
+	topics   sync.Map     // name to *topic; Publish reads it without the lock
 	signer   atomic.Pointer[signer]
 	inFlight requestMemory
 	// Lets one request of each user wait for mu, so that a user cannot queue up ahead of the others.

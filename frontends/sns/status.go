@@ -1,13 +1,14 @@
 package sns
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,24 +16,39 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// TopicList is the response of GET /api/v1/plugins/sns/topics. The parameter "name" selects one topic, and "after" the
-// next page.
+// TopicList is the response of GET /api/v1/plugins/sns/topics. The parameter "name" selects one topic, "queue" those that
+// feed a queue, and "brief=true" omits their subscriptions. The other parameters are those of the admin API's lists.
 type TopicList struct {
-	Topics []TopicStatus `json:"topics"`        // sorted by name
+	Topics []TopicStatus `json:"topics"`        // by default, sorted by name
 	Next   string        `json:"next,omitzero"` // the value of "after" for the next page, if there is one
+	Count  ListCount     `json:"count"`
 }
 
 // TopicStatus describes a topic.
 type TopicStatus struct {
-	Name          string               `json:"name"`
-	ARN           string               `json:"arn"`
-	Topic         string               `json:"topic"` // the name under which other protocols see it
-	FIFO          bool                 `json:"fifo"`
-	Subscriptions []SubscriptionStatus `json:"subscriptions"`
+	Name              string               `json:"name"`
+	ARN               string               `json:"arn"`
+	Topic             string               `json:"topic"` // the name under which other protocols see it
+	FIFO              bool                 `json:"fifo"`
+	ContentDedup      bool                 `json:"content_dedup,omitzero"`
+	MaxMessageBytes   int                  `json:"max_message_bytes,omitzero"` // zero unless it has been set
+	Declared          bool                 `json:"declared,omitzero"`
+	Version           uint64               `json:"version"` // for if_version; the subscriptions do not affect it
+	SubscriptionCount int                  `json:"subscription_count"`
+	Subscriptions     []SubscriptionStatus `json:"subscriptions"`
+}
+
+// SubscriptionList is the response of GET /api/v1/plugins/sns/topics/NAME/subscriptions. See [TopicList].
+type SubscriptionList struct {
+	Subscriptions []SubscriptionStatus `json:"subscriptions"` // by default, sorted by endpoint
+	Next          string               `json:"next,omitzero"`
+	Count         ListCount            `json:"count"`
 }
 
 // SubscriptionStatus describes a subscription. It omits the ARN, with which anyone could end an HTTP subscription.
 type SubscriptionStatus struct {
+	ID       string `json:"id"`      // differs from the ID in the ARN
+	Version  uint64 `json:"version"` // for if_version
 	Protocol string `json:"protocol"`
 	// Endpoint is the name of a queue, or a URL without its user, path and query, which may hold secrets.
 	Endpoint          string `json:"endpoint"`
@@ -84,57 +100,120 @@ func (p *Plugin) awaitService(ctx context.Context) (*service, error) {
 	return s, nil
 }
 
-func (p *Plugin) serveTopics(w http.ResponseWriter, r *http.Request) {
-	s, err := p.awaitService(r.Context())
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
-		return
-	}
-	list, subscriptions := s.page(r.FormValue("name"), r.FormValue("after"))
-	for i := range list.Topics {
-		for _, sub := range subscriptions[i] {
-			list.Topics[i].Subscriptions = append(list.Topics[i].Subscriptions, s.status(r.Context(), sub))
-		}
-		slices.SortFunc(list.Topics[i].Subscriptions, func(a, b SubscriptionStatus) int {
-			return strings.Compare(a.Endpoint, b.Endpoint)
-		})
-	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(list) // fails only if the client has left
-}
-
-// page returns a page of topics, and separately the subscriptions of each.
-func (s *service) page(only, after string) (list TopicList, subscriptions [][]*subscription) {
+// subscriptionsOf returns the subscriptions of a topic, which need not exist. The caller does not hold s.mu.
+func (s *service) subscriptionsOf(name string) []*subscription {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	list.Topics = []TopicStatus{}
-	start, _ := slices.BinarySearch(s.names, after+"\x00")
-	listed := 0
-	for _, name := range s.names[start:] {
+	if t := s.topic(name); t != nil {
+		return slices.Clone(t.subscriptions)
+	}
+	return nil
+}
+
+// feeds reports whether a queue can get the subscription's messages.
+func (s *subscription) feeds(queue string) bool {
+	return s.deadLetterQueue == queue || (s.Protocol == protocolSQS && s.queue == queue)
+}
+
+// serveTopics returns a [TopicList].
+func (s *service) serveTopics(r *http.Request) (any, error) {
+	l, err := newListing[*topic](r, "name", "subscriptions")
+	if err != nil {
+		return nil, err
+	}
+	only := r.FormValue("name")
+	queue := r.FormValue("queue")
+	feedsQueue := func(sub *subscription) bool { return sub.feeds(queue) }
+	s.mu.Lock()
+	for _, name := range s.names {
 		if only != "" && name != only {
 			continue
 		}
-		if n := len(list.Topics); n == pageSize || listed >= maxListedSubscriptions {
-			list.Next = list.Topics[n-1].Name
+		if t := s.topic(name); queue == "" || slices.ContainsFunc(t.subscriptions, feedsQueue) {
+			l.add(t, name, map[string]int64{"subscriptions": int64(len(t.subscriptions))}, name)
+		}
+	}
+	s.mu.Unlock()
+
+	entries, more, count := l.page()
+	list := TopicList{Topics: []TopicStatus{}, Count: count}
+	listed := 0
+	for i, e := range entries {
+		status := s.topicStatus(r.Context(), e.item, r.FormValue("brief") == "true")
+		list.Topics = append(list.Topics, status)
+		listed += len(status.Subscriptions)
+		if listed >= maxListedSubscriptions && i < len(entries)-1 {
+			more = true
 			break
 		}
-		t := s.topic(name)
-		list.Topics = append(list.Topics, TopicStatus{
-			name, t.settings.Load().arn, prefix + name, isFIFO(name), []SubscriptionStatus{},
-		})
-		subscriptions = append(subscriptions, slices.Clone(t.subscriptions))
-		listed += len(t.subscriptions)
 	}
-	return list, subscriptions
+	if more {
+		list.Next = entries[len(list.Topics)-1].cursor
+	}
+	return list, nil
+}
+
+func (s *service) topicStatus(ctx context.Context, t *topic, brief bool) TopicStatus {
+	settings := t.settings.Load()
+	name := settings.Name
+	subscriptions := s.subscriptionsOf(name)
+	status := TopicStatus{
+		Name:              name,
+		ARN:               settings.arn,
+		Topic:             prefix + name,
+		FIFO:              isFIFO(name),
+		ContentDedup:      settings.Attributes[attrContentDedup] != "",
+		Declared:          s.declaresTopic(name),
+		Version:           settings.version(),
+		SubscriptionCount: len(subscriptions),
+		Subscriptions:     []SubscriptionStatus{},
+	}
+	status.MaxMessageBytes, _ = strconv.Atoi(settings.Attributes[attrMaxBytes])
+	if brief {
+		return status
+	}
+	for _, sub := range subscriptions {
+		status.Subscriptions = append(status.Subscriptions, s.status(ctx, sub))
+	}
+	slices.SortFunc(status.Subscriptions, func(a, b SubscriptionStatus) int {
+		return strings.Compare(a.Endpoint, b.Endpoint)
+	})
+	return status
+}
+
+// serveSubscriptions returns a [SubscriptionList].
+func (s *service) serveSubscriptions(r *http.Request) (any, error) {
+	l, err := newListing[*subscription](r, "endpoint", "delivered", "failed")
+	if err != nil {
+		return nil, err
+	}
+	for _, sub := range s.subscriptionsOf(r.PathValue("topic")) {
+		o := cmp.Or(sub.outbox, new(outbox))
+		numbers := map[string]int64{"delivered": o.delivered.Load(), "failed": o.failed.Load()}
+		endpoint := sub.loggedEndpoint()
+		l.add(sub, endpoint+" "+sub.publicID(), numbers,
+			endpoint, sub.State, sub.deadLetterQueue, sub.Attributes[attrFilterPolicy])
+	}
+	entries, more, count := l.page()
+	list := SubscriptionList{Subscriptions: []SubscriptionStatus{}, Count: count}
+	for _, e := range entries {
+		list.Subscriptions = append(list.Subscriptions, s.status(r.Context(), e.item))
+	}
+	if more {
+		list.Next = entries[len(entries)-1].cursor
+	}
+	return list, nil
 }
 
 func (s *service) status(ctx context.Context, sub *subscription) SubscriptionStatus {
 	status := SubscriptionStatus{
+		ID:                sub.publicID(),
+		Version:           sub.version(),
 		Protocol:          sub.Protocol,
 		Endpoint:          sub.loggedEndpoint(),
 		State:             sub.State,
 		User:              sub.userName(),
-		Declared:          sub.Declared,
+		Declared:          s.declaresSubscription(sub),
 		Raw:               sub.raw,
 		FilterPolicy:      sub.Attributes[attrFilterPolicy],
 		FilterPolicyScope: sub.Attributes[attrFilterScope],

@@ -75,7 +75,8 @@ type subscriptionRecord struct {
 	State      string            `json:"state"`
 	// DeadLetterUser is the user who has chosen the dead-letter queue. If it is nil, User has.
 	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
-	// Imported means that an operator has imported the subscription. Without it, Declared or User, its author is unknown.
+	// Imported means that an operator has imported or added the subscription. Without it, Declared or User, its author is
+	// unknown.
 	Imported bool `json:"imported,omitzero"`
 	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
@@ -428,6 +429,7 @@ func subscribe(r *request) error {
 		}
 		fallthrough
 	case old == nil || old.State == stateDeleted:
+		record.Imported = record.User == nil
 		if err := r.service.subscribe(r.ctx, r.caller, &record); err != nil {
 			return overLimit("SubscriptionLimitExceeded", err)
 		}
@@ -611,16 +613,20 @@ func getSubscriptionAttributes(r *request) error {
 	return nil
 }
 
-// setSubscriptionAttributes keeps the subscription's user, who has chosen its endpoint. The caller needs the same
-// permissions, and becomes the user only of a dead-letter queue that it chooses.
 func setSubscriptionAttributes(r *request) error {
+	return r.editSubscription(map[string]string{r.params["AttributeName"]: r.params["AttributeValue"]})
+}
+
+// editSubscription sets attributes. It keeps the subscription's user, who has chosen its endpoint. The caller needs the
+// same permissions, and becomes the user only of a dead-letter queue that it chooses.
+func (r *request) editSubscription(attributes map[string]string) error {
 	sub, err := r.ownSubscription()
 	if err != nil {
 		return err
 	}
 	record := sub.subscriptionRecord
 	record.Attributes = maps.Collect(maps.All(record.Attributes))
-	if err := record.set(r.params["AttributeName"], r.params["AttributeValue"]); err != nil {
+	if err := setEach(attributes, record.set); err != nil {
 		return err
 	}
 	if err := r.authorize(r.caller, &record); err != nil {
