@@ -18,11 +18,13 @@ import (
 func newSNSCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sns",
-		Short: "List SNS topics and their subscriptions",
+		Short: "Manage SNS topics and their subscriptions",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
-	cmd.AddCommand(newSNSListCommand(std, addClient(cmd)))
+	c := addClient(cmd)
+	cmd.AddCommand(newSNSListCommand(std, c), newSNSCreateCommand(std, c), newSNSRemoveCommand(std, c),
+		newSNSSubscribeCommand(std, c), newSNSUnsubscribeCommand(std, c))
 	return cmd
 }
 
@@ -47,11 +49,19 @@ func newSNSListCommand(std streams, c *client) *cobra.Command {
 			return showSNSTopics(out, topics)
 		case len(topics) == 0:
 			warn(std.err, match.Name{Text: args[0]}.Hint())
-			return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker sns ls'", args[0])
+			return errNoSNSTopic(args[0])
 		}
 		return showSNSSubscriptions(out, topics[0])
 	})
 	return cmd
+}
+
+func errNoSNSTopic(name string) error {
+	return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker sns ls'", name)
+}
+
+func errSNSOff() error {
+	return failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
 }
 
 func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.TopicStatus, error) {
@@ -60,7 +70,7 @@ func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.Top
 		var page sns.TopicList
 		err := call(ctx, c, withQuery(adminapi.PluginStatus[sns.TopicList]("sns", "topics"), query), nil, &page)
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
-			return nil, failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
+			return nil, errSNSOff()
 		}
 		all = append(all, page.Topics...)
 		if err != nil || page.Next == "" {

@@ -328,6 +328,10 @@ func TestSNSThroughAnotherShard(t *testing.T) {
 	runOn(t, node, "queue", "create", "remote", "--shards", "1")
 	c.CreateQueue(t, "spread.fifo", map[string]string{"FifoQueue": "true"})
 	subscribeQueue(t, c, "news", "spread")
+	runOn(t, node, "sns", "create", "managed")
+	runOn(t, cluster.Shards[0].Standby(), "sns", "subscribe", "managed", "spread")
+	runOn(t, node, "sns", "unsubscribe", "managed", "spread")
+	runOn(t, node, "sns", "rm", "managed", "--yes")
 	for queue, want := range map[string]string{"home.fifo": "<nil>", "later": "<nil>", "remote": "no partition on shard 0", "spread.fifo": "partitioned FIFO queue"} {
 		_, err := c.SNS().Subscribe("orders.fifo", queue)
 		requireContains(t, fmt.Sprint(err), want)
