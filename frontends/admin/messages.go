@@ -314,6 +314,7 @@ func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
 	m.State = string(p.Status.State)
 	m.VisibleAt = fromMillis(p.Status.DueAt)
 	m.ExpiresAt = fromMillis(p.Status.ExpiresAt)
+	m.TTL = adminapi.Duration(time.Duration(max(0, p.ExpiresAt-p.EnqueuedAt)) * time.Millisecond)
 	m.Receiver = p.Status.Receiver
 	m.ReceivedAt = fromMillis(p.Status.ReceivedAt)
 	if id := p.Status.BlockedBy; id != (core.MessageID{}) {

@@ -190,6 +190,8 @@ type Message struct {
 	Redelivered bool `json:"redelivered,omitempty"`
 	// Only peekMessages sets this field.
 	State string `json:"state,omitempty" schema:"enum: [ready, in_flight, delayed, backoff, blocked, paused, expired]"`
+	// The time to live with which the message was enqueued. Only peekMessages sets this field.
+	TTL Duration `json:"ttl,omitzero"`
 	// When a delayed or in-flight message becomes available. Only peekMessages sets this field.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
 	// ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.

@@ -88,7 +88,7 @@ async function checkRouting() {
 
   await page.goto(`${url}/console/#/sns/steps.fifo`);
   await page.getByRole("heading", { name: "SNS topic steps.fifo" }).waitFor();
-  await publish({ Group: "g" }, /Copied to steps.fifo/);
+  await publish({ Group: "g", "Deduplication ID": "0" }, /Copied to steps.fifo/);
   await publish({ Group: "g", "Deduplication ID": "1" }, /Copied to steps.fifo/);
   await publish({ Group: "g", "Deduplication ID": "1" }, /^Not published, because the topic has seen its deduplication ID/);
   await follow("steps.fifo");
@@ -416,7 +416,7 @@ async function checkSchedules() {
     for (const [name, value] of Object.entries(values)) await field(name).fill(value);
     await submit("Save", "schedule");
   };
-  const nightly = { Name: "nightly", "Cron expression": "30 2 * * *", "Time zone": "Europe/Berlin", "Queue or topic": hostile, Body: body, Attributes: "kind=report" };
+  const nightly = { Name: "nightly", "Cron expression": "30 2 * * *", "Time zone": "Europe/Berlin", "Queue or topic": hostile, Body: body, TTL: "1h" };
   await api("queues", { name: hostile });
   await page.goto(`${url}/console/`);
   await follow("Admin", "Schedules");
@@ -859,7 +859,9 @@ async function checkAllPages() {
   await page.getByText("The queue is empty. Publish").waitFor();
   await button("Publish message").click();
   await field("Body").fill(body);
-  await field("Attributes").fill(`markup=${hostile}`);
+  await button("Add an attribute").click();
+  await field("Attribute name").fill("markup");
+  await field("Attribute value").fill(hostile);
   await submit("Publish", "publish");
   step("message published");
 

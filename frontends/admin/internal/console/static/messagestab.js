@@ -195,7 +195,7 @@ export function message(queue, m, refresh) {
     el('dl', { class: 'properties' }, properties.map(([k, v]) => [el('dt', {}, k), el('dd', {}, v)])),
     m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, a.name), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
     queue && el('div', { class: 'buttons' },
-      !m.body_base64 && !m.entries && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
+      !m.entries && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
       messageActions(queue.name, m, refresh)));
 }
 

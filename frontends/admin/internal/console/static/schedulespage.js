@@ -25,7 +25,7 @@ export function schedulesPage(_, query, { refresh }) {
 function scheduleRow(s, refresh) {
   const next = el('span');
   const when = s.cron ? [el('code', {}, s.cron), ' ', s.zone || 'UTC'] : `every ${s.period}`;
-  const editable = !!s.message && !s.message.body_base64; // a client's schedule has no message here, and the form holds only text
+  const editable = !!s.message; // a client's schedule has no message here
   const r = row([
     s.name, when, s.queue ? queueLink(s.queue) : ['topic ', el('code', {}, s.topic)], next, s.user ?? '',
     el('div', { class: 'buttons needs-operator' }, editable && button('Edit', () => edit(s, refresh)), button('Remove', () => remove(s, refresh))),
@@ -40,16 +40,15 @@ function edit(s, refresh) {
   const kind = choice([['queue', 'A queue'], ['topic', 'A topic']], s.topic ? 'topic' : 'queue');
   const to = text({ required: true, value: s.queue ?? s.topic });
   const message = messageFields('schedule', s.message);
-  const ttl = s.message?.ttl; // the form has no field for it
   const schedule = () => ({ cron: cron.value, zone: zone.value || undefined, [kind.value]: to.value });
   dialog({
     title: s.name ? `Edit schedule ${s.name}` : 'Add a schedule', label: 'Save',
     fields: [!s.name && field('Name', name, 'A schedule that already has this name is replaced.'),
       field('Cron expression', cron, 'Minute, hour, day of the month, month and day of the week. 30 2 * * * is every night at 02:30.'),
       field('Time zone', zone, 'Such as Europe/Berlin.'), field('Send to', kind), field('Queue or topic', to), ...message.fields],
-    command: () => message.plain && name.value && cli('schedule add', [name.value, message.body.value], { ...schedule(), ...message.flags(), ttl }),
+    command: () => message.plain && name.value && cli('schedule add', [name.value, message.body.value], { ...schedule(), ...message.flags() }),
     async run() {
-      await request('PUT', path('schedules', name.value), { ...schedule(), message: { ...message.message(), ttl } });
+      await request('PUT', path('schedules', name.value), { ...schedule(), message: message.message() });
       refresh();
       return `Saved schedule ${name.value}.`;
     },
