@@ -50,7 +50,9 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	}
 	err = c.engine.schedule.paused(ctx, op.queue, func() error {
 		tx := c.engine.broker.Begin()
-		err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(p *Peeked, old *storedSchedule, _ Message) error {
+		var current any
+		err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(p *Peeked, old *storedSchedule, m Message) error {
+			current = old.named(p, m)
 			op.schedule.replaces = true
 			if s.Cron != "" && old.Cron == s.Cron && old.Zone == s.Zone {
 				op.schedule.due = int64(p.Place.N)
@@ -58,6 +60,9 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 			return tx.Settle(op.queue, Settlement{Receipt: p.Receipt, Action: SettleDelete})
 		})
 		if err != nil {
+			return err
+		}
+		if err := c.CheckPrecondition(current); err != nil {
 			return err
 		}
 		if err := tx.add(op, 1); err != nil {
@@ -82,31 +87,43 @@ func (c *Client) Schedules(ctx context.Context) (all []NamedSchedule, _ error) {
 func (c *Client) VisitSchedules(ctx context.Context, visit func(NamedSchedule)) error {
 	return c.eachRepeatQueue(ctx, func(queue string) error {
 		return c.engine.visitSchedules(ctx, queue, "", func(p *Peeked, s *storedSchedule, m Message) error {
-			named := NamedSchedule{Schedule: s.Schedule, Next: int64(p.Place.N), ByClient: s.by != nil}
-			if named.ByClient {
-				named.User = s.by.Name
-			} else {
-				named.Message = m
-			}
-			visit(named)
+			visit(s.named(p, m))
 			return nil
 		})
 	})
 }
 
+// named returns the public form of a schedule that visitSchedules has found.
+func (s *storedSchedule) named(p *Peeked, m Message) NamedSchedule {
+	named := NamedSchedule{Schedule: s.Schedule, Next: int64(p.Place.N), ByClient: s.by != nil}
+	if named.ByClient {
+		named.User = s.by.Name
+	} else {
+		named.Message = m
+	}
+	return named
+}
+
 // RemoveSchedule removes a schedule that [Client.Schedules] lists, or returns ErrNoSchedule. No run follows its return.
+// Several users' schedules can have the same name. It removes those that the client's precondition accepts.
 func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
 	if name == "" || len(name) > MaxGroupBytes {
 		return ErrNoSchedule
 	}
 	total := 0
+	var refusal error
+	accept := func(s NamedSchedule) bool {
+		err := c.CheckPrecondition(s)
+		refusal = cmp.Or(refusal, err)
+		return err == nil
+	}
 	err := c.eachRepeatQueue(ctx, func(queue string) error {
-		n, err := c.engine.removeSchedules(ctx, queue, name)
+		n, err := c.engine.removeSchedules(ctx, queue, name, accept)
 		total += n
 		return err
 	})
 	if err == nil && total == 0 {
-		return ErrNoSchedule
+		return cmp.Or(refusal, ErrNoSchedule)
 	}
 	return err
 }
@@ -114,7 +131,7 @@ func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
 // RemoveSchedules removes every schedule that [Client.Schedules] lists.
 func (c *Client) RemoveSchedules(ctx context.Context) error {
 	return c.eachRepeatQueue(ctx, func(queue string) error {
-		_, err := c.engine.removeSchedules(ctx, queue, "")
+		_, err := c.engine.removeSchedules(ctx, queue, "", func(NamedSchedule) bool { return true })
 		return err
 	})
 }
@@ -180,11 +197,15 @@ func (e *Engine) visitSchedules(
 	return nil
 }
 
-// removeSchedules deletes what visitSchedules finds in a paused queue, and returns the number.
-func (e *Engine) removeSchedules(ctx context.Context, queue, name string) (int, error) {
+// removeSchedules deletes the accepted schedules that visitSchedules finds in a paused queue, and returns their number.
+func (e *Engine) removeSchedules(
+	ctx context.Context, queue, name string, accept func(NamedSchedule) bool,
+) (int, error) {
 	var found []Settlement
-	err := e.visitSchedules(ctx, queue, name, func(p *Peeked, _ *storedSchedule, _ Message) error {
-		found = append(found, Settlement{Receipt: p.Receipt, Action: SettleDelete})
+	err := e.visitSchedules(ctx, queue, name, func(p *Peeked, s *storedSchedule, m Message) error {
+		if accept(s.named(p, m)) {
+			found = append(found, Settlement{Receipt: p.Receipt, Action: SettleDelete})
+		}
 		return nil
 	})
 	if err != nil || len(found) == 0 {

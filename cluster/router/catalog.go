@@ -402,6 +402,13 @@ func (c *catalog) beginDelete(ctx context.Context, client *core.Client, name str
 	if err == nil && d.UID != t.UID {
 		err = core.ErrNoQueue
 	}
+	var q core.Queue
+	if err == nil {
+		q, err = c.router.entries.Describe(name)
+	}
+	if err == nil {
+		err = client.CheckPrecondition(q) // a stored tombstone cannot be taken back
+	}
 	if err == nil {
 		c.mu.Lock()
 		t.Partitions = d.Placement.Partitions // the queue may have gained a partition since the first read

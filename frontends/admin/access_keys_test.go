@@ -18,7 +18,7 @@ func TestAccessKeysBelongToUsers(t *testing.T) {
 
 	n.do(200, `POST users/ann/enable`)
 	n.do(200, `DELETE users/ann?discard=true`)
-	n.do(200, `GET access-keys`, `[{"id":"ann","user":"bob","disabled":false,"source":{"user":"token:local"}}]`)
+	n.do(200, `GET access-keys`, `[{"id":"ann","user":"bob","disabled":false,"source":{"user":"token:local",`)
 	n.do(200, `DELETE users/bob?discard=true`, "now disabled")
 	n.do(200, `GET access-keys`, `[]`)
 }

@@ -57,7 +57,15 @@ func (s *Server) createBackup(
 		return adminapi.Backup{}, err
 	}
 	auditResource(r, req.Name)
-	return s.options.Backups.Create(req.Name)
+	cond, err := parseCreation(r, "backup", req.Name)
+	if err != nil {
+		return adminapi.Backup{}, err
+	}
+	backup, err := s.options.Backups.Create(req.Name)
+	if cond.given && errors.Is(err, ErrBackupExists) {
+		err = cond.errExists()
+	}
+	return backup, err
 }
 
 func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (adminapi.None, error) {

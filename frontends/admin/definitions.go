@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
@@ -112,18 +111,6 @@ func versionedSource(e definitions.Entry) *adminapi.Source {
 	return s
 }
 
-// conditional applies the request's parameter if_version to op. Version 0 means that the entry must not exist.
-func conditional(r *http.Request, op definitions.Op) (_ definitions.Op, err error) {
-	if !r.URL.Query().Has("if_version") {
-		return op, nil
-	}
-	if op.IfVersion, err = strconv.ParseUint(r.URL.Query().Get("if_version"), 10, 64); err != nil {
-		return op, fmt.Errorf("%w: if_version must be the entry's source.version, or 0 for a new entry", errBadRequest)
-	}
-	op.Create = op.IfVersion == 0
-	return op, nil
-}
-
 func (d definitionsAPI) has(kind definitions.Kind, name string) bool {
 	_, ok := d.store.Get(kind, name)
 	return ok
@@ -176,7 +163,9 @@ func removal(r *http.Request, kind definitions.Kind) definitions.Op {
 }
 
 func (d definitionsAPI) remover(kind definitions.Kind) func(*backend, *http.Request) (adminapi.Applied, error) {
-	return func(a *backend, r *http.Request) (adminapi.Applied, error) { return d.change(a, r, removal(r, kind)) }
+	return func(a *backend, r *http.Request) (adminapi.Applied, error) {
+		return d.changeEntry(a, r, removal(r, kind))
+	}
 }
 
 // decodeNamed decodes the body of a PUT. The name field of v, to which name points, is taken from the path.
@@ -249,11 +238,11 @@ func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.O
 	return out, err
 }
 
-// put is like change for the op of a PUT, which can be conditional.
-func (d definitionsAPI) put(a *backend, r *http.Request, op definitions.Op) (adminapi.Applied, error) {
-	op, err := conditional(r, op)
+// changeEntry is like change for a single entry, to which the request's condition applies.
+func (d definitionsAPI) changeEntry(a *backend, r *http.Request, op definitions.Op) (adminapi.Applied, error) {
+	cond, err := parseCondition(r, string(op.Kind), op.Name)
 	if err != nil {
 		return adminapi.Applied{}, err
 	}
-	return d.change(a, r, op)
+	return d.change(a, r, cond.apply(op))
 }

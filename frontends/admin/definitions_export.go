@@ -87,6 +87,7 @@ func (d definitionFiles) exportUsers() (users []adminapi.User) {
 		u.Source = nil
 		u.RoleSource = nil
 		u.DisabledAs = ""
+		u.Version = 0
 		users = append(users, u)
 	}
 	return users

@@ -102,7 +102,7 @@ func TestUsersAndKeys(t *testing.T) {
 	n.do(200, `POST users/ann/disable`)
 	n.do(200, `POST users/device/disable`, "spelling")
 	n.do(200, `GET users?limit=2`, `"name":"ann","has_password":true,"disabled":true`, `"next":"ann"`)
-	n.do(200, `GET users?after=broker-admin`, `{"users":[{"name":"device","has_password":false,"disabled":true,"source":{"user":"token:local"}}]}`)
+	n.do(200, `GET users?after=broker-admin`, `{"users":[{"name":"device","has_password":false,"disabled":true,"source":{"user":"token:local"},`)
 	n.do(200, `GET users?search=NN`, `{"users":[{"name":"ann"`)
 	n.do(200, `POST users/ann/enable`)
 	n.do(200, `GET users/ann`, `"disabled":false`)
@@ -110,7 +110,7 @@ func TestUsersAndKeys(t *testing.T) {
 	n.do(200, `POST access-keys?discard=true {"id":"ann"}`, `"secret":"`)
 	n.do(409, `POST access-keys {"id":"ann"}`)
 	n.do(200, `POST access-keys {"id":"ann","secret":"hunter2-hunter2-hunter2","replace":true}`)
-	n.do(200, `GET access-keys`, `{"access_keys":[{"id":"ann","user":"ann","disabled":false,"source":{"user":"token:local"}}]}`)
+	n.do(200, `GET access-keys`, `{"access_keys":[{"id":"ann","user":"ann","disabled":false,"source":{"user":"token:local",`)
 	n.do(200, `DELETE access-keys/ann`)
 	n.do(404, `DELETE access-keys/ann`)
 

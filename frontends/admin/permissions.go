@@ -37,7 +37,7 @@ func (d definitionsAPI) putPermission(
 	if err := d.checkNewRules(r.Context(), a, p.Name, p.Rules); err != nil {
 		return adminapi.Applied{}, err
 	}
-	return d.put(a, r, permissionOp(p))
+	return d.changeEntry(a, r, permissionOp(p))
 }
 
 // checkNewRules applies checkSpelling to the queue rules that a permission does not have yet.

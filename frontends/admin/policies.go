@@ -79,7 +79,7 @@ func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b rawBody[adminap
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
 		return adminapi.Applied{}, err
 	}
-	return d.put(a, r, policyOp(p))
+	return d.changeEntry(a, r, policyOp(p))
 }
 
 // checkTargets requires the queues to which a policy forwards. Each must exist or be one of the planned queues.

@@ -35,6 +35,10 @@ func (a *backend) createQueue(r *http.Request, b rawBody[adminapi.CreateQueueReq
 		return adminapi.Queue{}, err
 	}
 	auditResource(r, req.Name)
+	cond, err := parseCreation(r, "queue", req.Name)
+	if err != nil {
+		return adminapi.Queue{}, err
+	}
 	requested, err := parseSettings(req.Settings)
 	if err != nil {
 		return adminapi.Queue{}, err
@@ -56,6 +60,9 @@ func (a *backend) createQueue(r *http.Request, b rawBody[adminapi.CreateQueueReq
 		return adminapi.Queue{}, err
 	}
 	if !created {
+		if cond.given {
+			return adminapi.Queue{}, cond.errExists()
+		}
 		if found := requested.Differences(q.Config, cfg); len(found) > 0 {
 			return adminapi.Queue{}, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
@@ -77,6 +84,10 @@ func (a *backend) getQueue(r *http.Request) (adminapi.Queue, error) {
 
 func (a *backend) patchQueue(r *http.Request, b rawBody[adminapi.SettingsUpdate]) (adminapi.Queue, error) {
 	name := r.PathValue("queue")
+	cond, err := parseCondition(r, "queue", name)
+	if err != nil {
+		return adminapi.Queue{}, err
+	}
 	// Check the JSON syntax first, because an error from decode tells the client where the problem is. The decoded
 	// value is not used.
 	if err := decode(b, new(jsontext.Value)); err != nil {
@@ -99,7 +110,7 @@ func (a *backend) patchQueue(r *http.Request, b rawBody[adminapi.SettingsUpdate]
 	// Some checks depend on what changes, so first apply the request to a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
-		return adminapi.Queue{}, err
+		return adminapi.Queue{}, cond.missingAsChanged(err, core.ErrNoQueue)
 	}
 	stored := queuesettings.Targets(queuesettings.Effective(q.Config).Queue())
 	if err := a.checkSpelling(r.Context(), queuesettings.Targets(patch.Queue()), stored); err != nil {
@@ -115,8 +126,8 @@ func (a *backend) patchQueue(r *http.Request, b rawBody[adminapi.SettingsUpdate]
 			return adminapi.Queue{}, err
 		}
 	}
-	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
-		return adminapi.Queue{}, err
+	if _, err := cond.client(a.client).Configure(r.Context(), name, edit); err != nil {
+		return adminapi.Queue{}, cond.missingAsChanged(err, core.ErrNoQueue)
 	}
 	return a.describeQueue(r.Context(), name)
 }
@@ -166,6 +177,11 @@ func (a *backend) requireDeadLetterQueue(name string, before, after settings.Que
 // deleteQueue deletes that whole session or subscription.
 func (a *backend) deleteQueue(r *http.Request) (adminapi.None, error) {
 	name := r.PathValue("queue")
+	cond, err := parseCondition(r, "queue", name)
+	if err != nil {
+		return nil, err
+	}
+	client := cond.client(a.clientFor(r))
 	switch ifEmpty, err := queryFlag(r, "if_empty"); {
 	case err != nil:
 		return nil, err
@@ -175,13 +191,16 @@ func (a *backend) deleteQueue(r *http.Request) (adminapi.None, error) {
 		return nil, fmt.Errorf("%w: %s is an internal queue, "+
 			"which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
 	case ifEmpty:
-		return nil, a.clientFor(r).DeleteIf(r.Context(), name, core.IfEmpty)
+		return nil, cond.missingAsChanged(client.DeleteIf(r.Context(), name, core.IfEmpty), core.ErrNoQueue)
+	case cond.given && a.client.ReservedQueue(name):
+		return nil, fmt.Errorf("%w: %s is an internal queue, which its plugin deletes; omit if_version",
+			errBadRequest, name)
 	case a.client.ReservedQueue(name):
 		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
 			return nil, err
 		}
 	}
-	return nil, a.clientFor(r).Delete(r.Context(), name)
+	return nil, cond.missingAsChanged(client.Delete(r.Context(), name), core.ErrNoQueue)
 }
 
 func (a *backend) purgeQueue(r *http.Request) (adminapi.None, error) {
@@ -200,6 +219,7 @@ func apiQueue(q core.Queue) adminapi.Queue {
 		Kind:       enumName(q.Config.Kind, kindNames),
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
+		Version:    queueVersion(q),
 		PausedAt:   fromMillis(q.Config.PausedAt),
 		Settings:   queuesettings.Own(q.Config),
 		Effective:  queuesettings.Effective(q.Config),

@@ -119,6 +119,7 @@ func (s *Server) apiRoutes() []route {
 // to the primary.
 func (s *Server) engineRoutes() []route {
 	atHome := around(s.api, s.atHome)
+	conditionAtHome := around(s.api, s.atHomeIf("if_version"))
 	historyAtHome := around(s.api, s.atHomeIf("history"))
 	return []route{
 		noBody(s.api, adminapi.GetOverview, (*backend).overview),
@@ -137,9 +138,9 @@ func (s *Server) engineRoutes() []route {
 		noBody(s.api, adminapi.ListConsumers, s.conns.list),
 		noBody(s.api, adminapi.ListDeadLetterQueues, (*backend).deadLetters),
 		noBody(s.api, adminapi.ListQueues, (*backend).listQueues),
-		withRawBody(s.api, adminapi.CreateQueue, maxSettingsBytes, (*backend).createQueue),
+		withRawBody(conditionAtHome, adminapi.CreateQueue, maxSettingsBytes, (*backend).createQueue),
 		noBody(s.api, adminapi.GetQueue, (*backend).getQueue),
-		withRawBody(s.api, adminapi.UpdateQueue, maxSettingsBytes, (*backend).patchQueue),
+		withRawBody(conditionAtHome, adminapi.UpdateQueue, maxSettingsBytes, (*backend).patchQueue),
 		noBody(atHome, adminapi.DeleteQueue, (*backend).deleteQueue),
 		withRawBody(s.api, adminapi.PreviewQueueUpdate, maxSettingsBytes, (*backend).previewSettings),
 		noBody(historyAtHome, adminapi.PurgeQueue, (*backend).purgeQueue),
@@ -159,8 +160,8 @@ func (s *Server) engineRoutes() []route {
 		withBody(atHome, adminapi.PreviewTask, maxSettingsBytes, (*backend).previewOverflow),
 		noBody(s.api, adminapi.CancelTask, (*backend).cancelTask),
 		noBody(s.api, adminapi.ListBindings, (*backend).listBindings),
-		withBody(s.api, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
-		noBody(s.api, adminapi.DeleteBinding, (*backend).unbind),
+		withBody(conditionAtHome, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
+		noBody(conditionAtHome, adminapi.DeleteBinding, (*backend).unbind),
 		withBody(around(s.api, s.atHomeIf("routing")), adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
 		noBody(s.api, adminapi.ListRetainedMessages, (*backend).listRetained),
 		noBody(atHome, adminapi.DeleteRetainedMessages, (*backend).deleteRetained),

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -25,13 +26,7 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
 			return
 		}
-		out := adminapi.Schedule{
-			Name: one.Name, Cron: one.Cron, Zone: one.Zone, Period: adminapi.Duration(one.Period),
-			Queue: one.Queue, Topic: one.Topic, Next: fromMillis(one.Next), User: one.User,
-		}
-		if reveal && !one.ByClient {
-			out.Message = new(apiNewMessage(one.Message))
-		}
+		out := apiSchedule(one, reveal)
 		key := listKey{text: one.Name + " " + one.User}
 		if p.sort == "next" {
 			key.score = -float64(one.Next)
@@ -45,7 +40,24 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 		return list, err
 	}
 	list.Schedules, list.Next, list.Count = p.page()
+	if reveal { // a version would let a monitor test guesses at the message
+		for i, one := range list.Schedules {
+			list.Schedules[i].Version = scheduleVersion(one)
+		}
+	}
 	return list, nil
+}
+
+// apiSchedule converts a schedule, without its version.
+func apiSchedule(s core.NamedSchedule, withMessage bool) adminapi.Schedule {
+	out := adminapi.Schedule{
+		Name: s.Name, Cron: s.Cron, Zone: s.Zone, Period: adminapi.Duration(s.Period),
+		Queue: s.Queue, Topic: s.Topic, Next: fromMillis(s.Next), User: s.User,
+	}
+	if withMessage && !s.ByClient {
+		out.Message = new(apiNewMessage(s.Message))
+	}
+	return out
 }
 
 // shortenSchedules ends the page before the schedule whose body would take it over maxResponseBytes.
@@ -69,15 +81,25 @@ func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (ad
 	if err != nil {
 		return nil, err
 	}
-	_, err = a.clientFor(r).PutSchedule(r.Context(), s, m)
+	cond, err := parseCondition(r, "schedule", s.Name)
+	if err != nil {
+		return nil, err
+	}
+	_, err = cond.client(a.clientFor(r)).PutSchedule(r.Context(), s, m)
 	return nil, withQueueName(err, s.Queue)
 }
 
 func (a *backend) deleteSchedule(r *http.Request) (adminapi.None, error) {
-	if err := a.client.RemoveSchedule(r.Context(), r.PathValue("name")); err != nil {
-		return nil, fmt.Errorf("%w: %.200s", err, r.PathValue("name"))
+	name := r.PathValue("name")
+	cond, err := parseCondition(r, "schedule", name)
+	if err != nil {
+		return nil, err
 	}
-	return nil, nil
+	err = cond.client(a.client).RemoveSchedule(r.Context(), name)
+	if errors.Is(err, core.ErrNoSchedule) {
+		err = fmt.Errorf("%w: %.200s", err, name)
+	}
+	return nil, cond.missingAsChanged(err, core.ErrNoSchedule)
 }
 
 // coreSchedule validates and converts a named schedule. It does not check that the queue exists.

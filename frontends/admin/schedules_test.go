@@ -164,6 +164,7 @@ func TestClientSchedulesAreListedAndRemoved(t *testing.T) {
 		t.Fatalf("got %+v, want one schedule", list)
 	}
 	want := adminapi.Schedule{Name: "ID:1", Topic: "t", Period: adminapi.Duration(time.Hour), User: "ann", Next: list.Schedules[0].Next}
+	want.Version = list.Schedules[0].Version
 	if diff := cmp.Diff(want, list.Schedules[0]); diff != "" {
 		t.Error(diff)
 	}

@@ -81,7 +81,8 @@ func bindingKey(b *core.Binding, order, cursor string) listKey {
 
 func (a *backend) bind(r *http.Request, req adminapi.BindRequest) (adminapi.Binding, error) {
 	auditResource(r, req.Filter+" -> "+req.Queue)
-	if err := checkFilter(req.Filter); err != nil {
+	cond, err := parseCondition(r, "binding", req.Filter+" -> "+req.Queue)
+	if err = cmp.Or(err, checkFilter(req.Filter)); err != nil {
 		return adminapi.Binding{}, err
 	}
 	if err := a.checkBinding(r.Context(), "binding.create", req.Filter, req.Queue); err != nil {
@@ -89,7 +90,8 @@ func (a *backend) bind(r *http.Request, req adminapi.BindRequest) (adminapi.Bind
 	}
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
-	if err := a.client.Bind(r.Context(), binding); err != nil {
+	if err := cond.client(a.client).Bind(r.Context(), binding); err != nil {
+		err = cond.missingAsChanged(err, core.ErrNoQueue)
 		return adminapi.Binding{}, withHint(withQueueName(err, req.Queue), match.TopicHint(req.Filter))
 	}
 	out := apiBinding(&binding)
@@ -104,9 +106,13 @@ func (a *backend) bind(r *http.Request, req adminapi.BindRequest) (adminapi.Bind
 func (a *backend) unbind(r *http.Request) (adminapi.None, error) {
 	q := r.URL.Query()
 	auditResource(r, q.Get("filter")+" -> "+q.Get("queue"))
-	err := a.checkBinding(r.Context(), "binding.delete", q.Get("filter"), q.Get("queue"))
+	cond, err := parseCondition(r, "binding", q.Get("filter")+" -> "+q.Get("queue"))
 	if err == nil {
-		err = a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
+		err = a.checkBinding(r.Context(), "binding.delete", q.Get("filter"), q.Get("queue"))
+	}
+	if err == nil {
+		err = cond.client(a.client).Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
+		err = cond.missingAsChanged(err, core.ErrNoQueue)
 	}
 	if errors.Is(err, core.ErrNoBinding) {
 		err = withHint(err, match.TopicHint(q.Get("filter")))
@@ -265,7 +271,7 @@ func (a *backend) deleteRetained(r *http.Request) (adminapi.RetainedDeleted, err
 func apiBinding(b *core.Binding) adminapi.Binding {
 	return adminapi.Binding{
 		Filter: b.Filter, Queue: b.Queue, Origin: enumName(b.Origin, originNames),
-		NoLocal: b.Options.NoLocal, Selector: b.Options.Selector,
+		NoLocal: b.Options.NoLocal, Selector: b.Options.Selector, Version: bindingVersion(b),
 	}
 }
 

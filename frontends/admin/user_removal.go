@@ -38,7 +38,7 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applie
 		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 	}
 	d.enforcer = knownEffects{d.enforcer, append(effects, webhooks.Lines("the change deletes ")...), scans}
-	out, err := d.change(a, r, ops...)
+	out, err := d.changeUser(a, r, u.Name, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return adminapi.Applied{}, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'",
 			err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -16,9 +17,54 @@ import (
 // userKinds lists the entries that make up a User.
 var userKinds = []definitions.Kind{definitions.KindUser, definitions.KindRole, definitions.KindDisabled}
 
+// userState returns the version of a user, which is 0 if nothing is defined for the name. It also returns an op for each of
+// the userKinds, which changes nothing, but fails if the entry has changed.
+func (d definitionsAPI) userState(name string) (version uint64, guards []definitions.Op) {
+	var content []any
+	for _, kind := range userKinds {
+		e, exists := d.store.Get(kind, name)
+		guards = append(guards, definitions.Op{
+			Key: definitions.Key{Kind: kind, Name: name}, Value: e.Value, Create: !exists, IfVersion: e.Version,
+			MustExist: exists && e.Version == 0, // an entry in a standalone broker's file has no version
+		})
+		if exists {
+			content = append(content, kind, e.Version, e.PublicValue())
+		}
+	}
+	if content == nil {
+		return 0, guards
+	}
+	return contentVersion(content...), guards
+}
+
+// changeUser is like change, and applies the request's condition to all entries of the named user.
+func (d definitionsAPI) changeUser(
+	a *backend, r *http.Request, name string, ops ...definitions.Op,
+) (adminapi.Applied, error) {
+	cond, err := parseCondition(r, "user", name)
+	version, guards := d.userState(name)
+	if err = cmp.Or(err, cond.check(version)); err != nil {
+		return adminapi.Applied{}, err
+	}
+	if !cond.given {
+		return d.change(a, r, ops...)
+	}
+	for _, guard := range guards {
+		i := slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Key == guard.Key })
+		if i < 0 {
+			ops = append(ops, guard)
+			continue
+		}
+		ops[i].IfVersion = guard.IfVersion
+		ops[i].Create = ops[i].Create || guard.Create
+	}
+	return d.change(a, r, ops...)
+}
+
 // user describes a name. The result has no source if nothing is defined for the name.
 func (d definitionsAPI) user(name string) adminapi.User {
 	u := adminapi.User{Name: name}
+	u.Version, _ = d.userState(name) // read first, so that it is never newer than the other fields
 	if e, ok := d.store.Get(definitions.KindDisabled, name); ok {
 		u.Disabled = true
 		u.Source = apiSource(e)
@@ -101,11 +147,13 @@ func (d definitionsAPI) createUser(a *backend, r *http.Request, req adminapi.New
 	op.Create = true
 	ops := append([]definitions.Op{op}, roleOps(req.Name, req.Role)...)
 	if len(req.Rules) > 0 {
-		ops = append(ops, permissionOp(adminapi.Permission{Name: "user:" + req.Name, Rules: req.Rules}))
+		rules := permissionOp(adminapi.Permission{Name: "user:" + req.Name, Rules: req.Rules})
+		rules.Create = r.URL.Query().Has("if_version") // the user's version does not cover earlier rules
+		ops = append(ops, rules)
 	}
 	before := d.user(req.Name)
 	hadRules := d.has(definitions.KindPermission, "user:"+req.Name)
-	out, err := d.change(a, r, ops...)
+	out, err := d.changeUser(a, r, req.Name, ops...)
 	out.Password = generated
 	if req.Role == "" && before.Role != "" {
 		out.Warnings = append(out.Warnings, "this name already has the "+before.Role+" role")
@@ -140,14 +188,20 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, req adminapi.Use
 	case !req.GeneratePassword && req.Password == "":
 		// A misspelled name revokes nothing.
 		ops[0].MustExist = req.Role == adminapi.RoleNone.String() && d.user(name).Source == nil
-		return d.change(a, r, ops...)
+		out, err := d.changeUser(a, r, name, ops...)
+		isPlainName := !strings.Contains(name, ":")
+		if isPlainName && req.Role != adminapi.RoleNone.String() && !d.has(definitions.KindUser, name) {
+			out.Warnings = append(out.Warnings,
+				"this name has no password; unless it is that of an external user, check its spelling")
+		}
+		return out, err
 	}
 	op, generated, err := d.passwordOp(name, req.Password)
 	if err != nil {
 		return adminapi.Applied{}, err
 	}
 	op.MustExist = true
-	out, err := d.change(a, r, append(ops, op)...)
+	out, err := d.changeUser(a, r, name, append(ops, op)...)
 	out.Password = generated
 	return out, err
 }
@@ -179,7 +233,7 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Appli
 				"use --exact (exact=true) to disable the name anyway",
 			definitions.ErrInvalid, name, err)
 	}
-	out, err := d.change(a, r, op)
+	out, err := d.changeUser(a, r, name, op)
 	if d.enforcer.AnonymousClients() != "" {
 		out.Warnings = append(out.Warnings, "a client that connects without a user name is not blocked; "+
 			"revoke a certificate that names no user with its listener's client_crl_file")
@@ -227,10 +281,13 @@ func (d definitionsAPI) enableUser(a *backend, r *http.Request) (adminapi.Applie
 		return adminapi.Applied{}, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name",
 			definitions.ErrInvalid, name, u.DisabledAs)
 	}
-	if u.Source == nil && len(d.keysOf(name)) == 0 {
-		return adminapi.Applied{}, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
+	op := definitions.Remove(definitions.KindDisabled, name)
+	op.MustExist = u.Source == nil && len(d.keysOf(name)) == 0
+	out, err := d.changeUser(a, r, name, op)
+	if errors.Is(err, definitions.ErrNotFound) {
+		err = fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
 	}
-	return d.change(a, r, definitions.Remove(definitions.KindDisabled, name))
+	return out, err
 }
 
 // keysOf returns the IDs of a user's access keys. It reads all keys.
@@ -276,7 +333,7 @@ func (d definitionsAPI) listAccessKeys(_ *backend, r *http.Request) (adminapi.Ac
 			ID:         e.Name,
 			User:       user,
 			Disabled:   d.has(definitions.KindDisabled, user),
-			Source:     apiSource(e),
+			Source:     versionedSource(e),
 			Unreadable: isUnreadable,
 		}
 	}, definitions.KindAccessKey)
@@ -307,7 +364,7 @@ func (d definitionsAPI) createAccessKey(
 	if keepsUser {
 		op.IfVersion = old.Version // do not undo a concurrent move to another user
 	}
-	out, err := d.change(a, r, op)
+	out, err := d.changeEntry(a, r, op)
 	out.Secret = generated
 	d.warnOfNoAccess(&out, cmp.Or(req.User, req.ID))
 	return out, err
@@ -344,5 +401,5 @@ func (d definitionsAPI) putQuota(a *backend, r *http.Request, b rawBody[adminapi
 	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
 		return adminapi.Applied{}, err
 	}
-	return d.put(a, r, quotaOp(q))
+	return d.changeEntry(a, r, quotaOp(q))
 }

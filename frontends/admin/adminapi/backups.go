@@ -19,6 +19,7 @@ var CreateBackup = Operation[BackupRequest, Backup]{
 	ID: "createBackup", Tag: "backups",
 	Summary:     "Create a backup",
 	Description: "The backup includes every acknowledged write. The request can take up to 10 minutes.",
+	Parameters:  []Parameter{ifNew},
 	Example:     `{"name": "monday"}`,
 	Status:      201,
 	Result:      "The new backup.",

@@ -28,7 +28,7 @@ var CreateUser = Operation[NewUser, Applied]{
 	Role: RoleAdmin, Action: "user.set",
 	ID: "createUser", Tag: "definitions",
 	Summary:    "Add a user",
-	Parameters: []Parameter{dryRun, acceptDiscards},
+	Parameters: []Parameter{dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{409},
 }
@@ -48,7 +48,7 @@ var UpdateUser = Operation[UserUpdate, Applied]{
 	Role: RoleAdmin, Action: "user.set",
 	ID: "updateUser", Tag: "definitions",
 	Summary:    "Change a user's password or role",
-	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
+	Parameters: []Parameter{subjectName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -60,7 +60,7 @@ var DeleteUser = Operation[None, Applied]{
 	Summary: "Remove a user's password, access keys, role, permissions and webhooks",
 	Description: "Deny rules, quotas and queued messages remain, because other credentials can have the same name. " +
 		"The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working.",
-	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
+	Parameters: []Parameter{subjectName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -76,6 +76,7 @@ var DisableUser = Operation[None, Applied]{
 		userName,
 		dryRun,
 		acceptDiscards,
+		ifVersion,
 		{
 			Name: "exact",
 			Description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no " +
@@ -93,7 +94,7 @@ var EnableUser = Operation[None, Applied]{
 	Role: RoleAdmin, Action: "user.enable",
 	ID: "enableUser", Tag: "definitions",
 	Summary:    "Enable a disabled name",
-	Parameters: []Parameter{userName, dryRun, acceptDiscards},
+	Parameters: []Parameter{userName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -112,7 +113,7 @@ var CreateAccessKey = Operation[NewAccessKey, Applied]{
 	Role: RoleAdmin, Action: "access_key.set",
 	ID: "createAccessKey", Tag: "definitions",
 	Summary:    "Add an access key, or change its secret",
-	Parameters: []Parameter{dryRun, acceptDiscards},
+	Parameters: []Parameter{dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{409},
 }
@@ -126,6 +127,7 @@ var DeleteAccessKey = Operation[None, Applied]{
 		{Name: "name", Description: "ID of the key.", Example: "orders-api"},
 		dryRun,
 		acceptDiscards,
+		ifVersion,
 	},
 	Result: "The change is stored.",
 	Errors: []int{404, 409},
@@ -173,7 +175,7 @@ var DeletePermission = Operation[None, Applied]{
 	Role: RoleAdmin, Action: "permission.delete",
 	ID: "deletePermission", Tag: "definitions",
 	Summary:    "Remove the rules of a user or group",
-	Parameters: []Parameter{permissionName, dryRun, acceptDiscards},
+	Parameters: []Parameter{permissionName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -212,7 +214,7 @@ var DeleteQuota = Operation[None, Applied]{
 	Role: RoleAdmin, Action: "quota.delete",
 	ID: "deleteQuota", Tag: "definitions",
 	Summary:    "Remove a user's limits",
-	Parameters: []Parameter{quotaName, dryRun, acceptDiscards},
+	Parameters: []Parameter{quotaName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -259,7 +261,7 @@ var DeletePolicy = Operation[None, Applied]{
 	Role: RoleAdmin, Action: "policy.delete",
 	ID: "deletePolicy", Tag: "definitions",
 	Summary:    "Remove a policy",
-	Parameters: []Parameter{policyName, dryRun, acceptDiscards},
+	Parameters: []Parameter{policyName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
 }
@@ -310,7 +312,7 @@ type Source struct {
 	File    string `json:"file,omitzero"`
 	Node    string `json:"node,omitzero"`           // the node whose file seeded the cluster
 	User    string `json:"user,omitzero"`           // who made the request
-	Version uint64 `json:"version,omitzero,string"` // changes with every edit of a permission, quota or policy
+	Version uint64 `json:"version,omitzero,string"` // for if_version; a user has its own version
 }
 
 // Outcome is the part of the response that all changes of definitions have.
@@ -354,6 +356,7 @@ type User struct {
 	DisabledAs string  `json:"disabled_as,omitzero" schema:"readOnly: true"`
 	Source     *Source `json:"source,omitzero"` // of the password; without one, of the role or the disabled flag
 	RoleSource *Source `json:"role_source,omitzero"`
+	Version    uint64  `json:"version,omitzero" schema:"readOnly: true"` // for if_version
 }
 
 // UserList is a page of users.

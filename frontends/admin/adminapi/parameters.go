@@ -79,9 +79,14 @@ var (
 	}
 	ifVersion = Parameter{
 		Name: "if_version",
-		Description: "Fail with 409 unless the entry still has this source.version. With 0, the entry must not " +
-			"exist.",
+		Description: "Fail with definition_changed unless the resource still has this version or source.version. " +
+			"With 0, fail with definition_exists if it exists.",
 		Schema: "pattern: '^[0-9]+$'",
+	}
+	ifNew = Parameter{
+		Name:        "if_version",
+		Description: "Fail with definition_exists if the resource exists.",
+		Schema:      "pattern: '^0$'",
 	}
 	byID = Parameter{
 		Name:        "id",

@@ -69,6 +69,7 @@ var CreateQueue = Operation[CreateQueueRequest, Queue]{
 	ID: "createQueue", Tag: "queues",
 	Summary:     "Create a queue",
 	Description: "Fails with queue_exists if the queue exists and one of the given settings differs.",
+	Parameters:  []Parameter{ifNew},
 	Example:     `{"name": "orders", "settings": {"visibility_timeout": "1m"}}`,
 	Status:      201,
 	Result:      "The new queue.",
@@ -92,10 +93,10 @@ var UpdateQueue = Operation[SettingsUpdate, Queue]{
 	ID: "updateQueue", Tag: "queues",
 	Summary:     "Change the settings of a queue",
 	Description: "Omitted settings stay unchanged. The settings fifo and priority cannot be changed.",
-	Parameters:  []Parameter{queueName},
+	Parameters:  []Parameter{queueName, ifVersion},
 	Example:     `{"retention": "7d", "max_size": "4GiB", "unset": ["delay"]}`,
 	Result:      "The changed queue.",
-	Errors:      []int{404, 429},
+	Errors:      []int{404, 409, 429},
 }
 
 var DeleteQueue = Operation[None, None]{
@@ -106,6 +107,7 @@ var DeleteQueue = Operation[None, None]{
 	Description: "Deleting the internal queue of a persistent session also deletes the session.",
 	Parameters: []Parameter{
 		queueName,
+		ifVersion,
 		{
 			Name: "if_empty",
 			Description: "Fail with queue_not_empty if the queue has a message in any state or in its history. " +
@@ -201,6 +203,8 @@ type Queue struct {
 	Kind       string    `json:"kind" schema:"enum: [standard, fifo, priority, memory]"`
 	CreatedAt  time.Time `json:"created_at,omitzero"`
 	ModifiedAt time.Time `json:"modified_at,omitzero"` // when the settings last changed
+	// For if_version. It changes with the queue's own settings, but not with a pause.
+	Version uint64 `json:"version,omitzero"`
 	// When delivery was paused. Absent unless the queue is paused.
 	PausedAt time.Time `json:"paused_at,omitzero"`
 	// Number of subscriptions, waiting long polls, and SQS connections that have polled in the last minute.

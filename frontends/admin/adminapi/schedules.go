@@ -31,7 +31,7 @@ var PutSchedule = Operation[ScheduleRequest, None]{
 	Role: RoleOperator, Action: "schedule.put",
 	ID: "putSchedule", Tag: "schedules",
 	Summary:    "Create or replace a schedule",
-	Parameters: []Parameter{scheduleName},
+	Parameters: []Parameter{scheduleName, ifVersion},
 	Example:    `{"cron": "30 2 * * *", "zone": "Europe/Berlin", "queue": "orders", "message": {"body": "report"}}`,
 	Result:     "The schedule was stored.",
 	Errors:     []int{404, 409, 422, 429, 507},
@@ -43,9 +43,9 @@ var DeleteSchedule = Operation[None, None]{
 	ID: "deleteSchedule", Tag: "schedules",
 	Summary:     "Remove a schedule",
 	Description: "The messages of earlier runs stay in their queues.",
-	Parameters:  []Parameter{scheduleName},
+	Parameters:  []Parameter{scheduleName, ifVersion},
 	Result:      "The schedule was removed.",
-	Errors:      []int{404},
+	Errors:      []int{404, 409},
 }
 
 // ScheduleRequest says when and where to send a message. Set either queue or topic. The message cannot have a delay or
@@ -79,6 +79,7 @@ type Schedule struct {
 	Next    time.Time   `json:"next"`           // when the next run is due
 	User    string      `json:"user,omitempty"` // of the client that created the schedule with headers
 	Message *NewMessage `json:"message,omitempty"`
+	Version uint64      `json:"version,omitzero"` // for if_version; only operators see it
 }
 
 // ScheduleList is a page of schedules.

@@ -36,11 +36,12 @@ var CreateBinding = Operation[BindRequest, Binding]{
 	Method: "POST", Path: "/api/v1/topics/bindings",
 	Role: RoleOperator, Action: "binding.create",
 	ID: "createBinding", Tag: "topics",
-	Summary: "Create or replace a binding",
-	Example: `{"filter": "orders/#", "queue": "orders"}`,
-	Status:  201,
-	Result:  "The binding.",
-	Errors:  []int{404, 429},
+	Summary:    "Create or replace a binding",
+	Parameters: []Parameter{ifVersion},
+	Example:    `{"filter": "orders/#", "queue": "orders"}`,
+	Status:     201,
+	Result:     "The binding.",
+	Errors:     []int{404, 409, 429},
 }
 
 var DeleteBinding = Operation[None, None]{
@@ -52,9 +53,10 @@ var DeleteBinding = Operation[None, None]{
 	Parameters: []Parameter{
 		{Name: "filter", Description: "Topic filter.", Required: true, Example: "orders/#"},
 		{Name: "queue", Description: "Bound queue.", Required: true, Example: "orders"},
+		ifVersion,
 	},
 	Result: "The binding was removed.",
-	Errors: []int{404},
+	Errors: []int{404, 409},
 }
 
 var PublishMessages = Operation[TopicRequest, TopicResponse]{
@@ -153,6 +155,7 @@ type Binding struct {
 	Origin   string `json:"origin"`
 	NoLocal  string `json:"no_local,omitempty"` // ID of a publisher whose messages are not copied
 	Selector string `json:"selector,omitempty"` // JMS selector
+	Version  uint64 `json:"version,omitzero"`   // for if_version
 	// The right spelling, if the topic has that of another protocol, or the user whom an existing binding keeps.
 	Warning string `json:"warning,omitempty"`
 }
