@@ -342,6 +342,24 @@ func TestQueuePathEscapesNames(t *testing.T) {
 	}
 }
 
+func TestNameInTheQuery(t *testing.T) {
+	n := start(t)
+	n.create("-", "")
+	for _, name := range []string{".", "..", "/"} {
+		n.create(name, "")
+		var q adminapi.Queue
+		n.want(200, "GET", adminapi.Spec(adminapi.GetQueue).At(name).URL(), "", &q)
+		if q.Name != name {
+			t.Errorf("GET of queue %q returned queue %q", name, q.Name)
+		}
+		n.wantError(400, "bad_request", "DELETE", "/api/v1/queues/other?path_name="+name, "")
+		n.want(204, "DELETE", "/api/v1/queues/-?path_name="+name, "", nil)
+		n.wantError(404, "no_queue", "GET", "/api/v1/queues/-?path_name="+name, "")
+	}
+	n.wantError(400, "bad_request", "DELETE", "/api/v1/queues/-?path_name=", "")
+	n.want(204, "DELETE", "/api/v1/queues/-", "", nil)
+}
+
 func TestSettingsRoundTrip(t *testing.T) {
 	n := start(t)
 	n.create("dead.fifo", "")

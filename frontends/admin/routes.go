@@ -211,9 +211,20 @@ func (s *Server) newMux(routes []route) http.Handler {
 		if rt.Role == 0 || rt.Action == "" {
 			panic("admin: route " + rt.Pattern() + " declares no role or action")
 		}
-		mux.Handle(rt.Pattern(), s.guard(rt))
+		mux.Handle(rt.Pattern(), nameFromQuery(rt.FirstWildcard(), s.guard(rt)))
 	}
 	return mux
+}
+
+// nameFromQuery replaces [adminapi.NamePlaceholder] in a wildcard with the name in the query. The URL stays as it is, so
+// that the request can be relayed.
+func nameFromQuery(wildcard string, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.PathValue(wildcard) == adminapi.NamePlaceholder && r.URL.Query().Has(adminapi.NameParameter) {
+			r.SetPathValue(wildcard, r.URL.Query().Get(adminapi.NameParameter))
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // rejectUnusedQuery wraps each route's handler so that a request with an unsupported query parameter fails. Ignoring
@@ -222,7 +233,7 @@ func (s *Server) newMux(routes []route) http.Handler {
 func (s *Server) rejectUnusedQuery(routes []route) []route {
 	for i, rt := range routes {
 		routes[i].handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if err := checkQuery(r.URL.RawQuery, rt.Spec); err != nil {
+			if err := checkQuery(r, rt.Spec); err != nil {
 				s.respond(w, r, 0, nil, err)
 				return
 			}
@@ -232,10 +243,13 @@ func (s *Server) rejectUnusedQuery(routes []route) []route {
 	return routes
 }
 
-func checkQuery(raw string, op adminapi.Spec) error {
-	query, err := url.ParseQuery(raw)
+func checkQuery(r *http.Request, op adminapi.Spec) error {
+	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errBadRequest, err)
+	}
+	if name := r.PathValue(op.FirstWildcard()); name != "" && slices.Equal(query[adminapi.NameParameter], []string{name}) {
+		delete(query, adminapi.NameParameter) // it has taken effect
 	}
 	for name, values := range query {
 		switch p, known := op.QueryParameter(name); {

@@ -118,8 +118,26 @@ func (s Spec) At(value string) Spec {
 	if value == "." || value == ".." {
 		escaped = strings.ReplaceAll(value, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
 	}
+	if value == "/" { // http.ServeMux takes an escaped slash for the end of the path
+		escaped = NamePlaceholder
+		s = s.WithQuery(url.Values{NameParameter: {value}})
+	}
 	s.Path = before + escaped + after
 	return s
+}
+
+// A path cannot hold every name: browsers remove the segments "." and "..", even if they are escaped. A request can put
+// NamePlaceholder in the first wildcard, and pass the name in the query parameter NameParameter.
+const (
+	NamePlaceholder = "-"
+	NameParameter   = "path_name"
+)
+
+// FirstWildcard returns the name of the path's first wildcard, or "" if it has none.
+func (s Spec) FirstWildcard() string {
+	_, rest, _ := strings.Cut(s.Path, "{")
+	name, _, _ := strings.Cut(rest, "}")
+	return strings.TrimSuffix(name, "...")
 }
 
 // WithQuery sets query parameters, and keeps the others.

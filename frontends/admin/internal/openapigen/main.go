@@ -148,7 +148,14 @@ func (g *generator) pathItem(op adminapi.Spec) object {
 		operation["requestBody"] = object{"required": true, "content": g.requestContent(op.In, op.Example)}
 	}
 	item := object{strings.ToLower(op.Method): operation}
-	for _, p := range op.Parameters {
+	parameters := op.Parameters
+	if wildcard := op.FirstWildcard(); wildcard != "" {
+		parameters = append(slices.Clip(parameters), adminapi.Parameter{
+			Name:        adminapi.NameParameter,
+			Description: "The value of {" + wildcard + "}, if the path has " + adminapi.NamePlaceholder + " in its place.",
+		})
+	}
+	for _, p := range parameters {
 		owner := operation
 		if op.InPath(p) {
 			owner = item

@@ -25,6 +25,14 @@ export const now = () => Date.now() + skew;
 // path escapes and joins URL path segments. Names may contain any character.
 export const path = (...parts) => parts.map(encodeURIComponent).join('/');
 
+// apiURL returns the URL of an endpoint. A path cannot hold the names ".", ".." and "/", so they move to the query.
+function apiURL(endpoint) {
+  const [, kind, name, rest = ''] = endpoint.match(/^([^/?]+)\/(\.\.?|%2F)([/?].*)?$/) ?? [];
+  const url = new URL(`api/v1/${name ? `${kind}/-${rest}` : endpoint}`, base);
+  if (name) url.searchParams.set('path_name', decodeURIComponent(name));
+  return url;
+}
+
 // queryString encodes the parameters that are not empty. An array repeats its parameter.
 export function queryString(query) {
   const given = Object.entries(query).flatMap(([k, v]) => [v].flat().map((one) => [k, one])).filter(([, v]) => v !== '' && v !== undefined && v !== null);
@@ -63,7 +71,7 @@ export async function ready(signal) {
 }
 
 async function send(method, endpoint, body, signal, wait) {
-  const response = await fetch(new URL(`api/v1/${endpoint}`, base), {
+  const response = await fetch(apiURL(endpoint), {
     method,
     cache: 'no-store',
     signal: withTimeout(signal, wait),
@@ -83,7 +91,7 @@ async function send(method, endpoint, body, signal, wait) {
 
 // download sends a request whose response is a file. It has no timeout, because the file can be large.
 export async function download(endpoint, signal) {
-  const response = await fetch(new URL(`api/v1/${endpoint}`, base), { method: 'POST', signal, headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' } });
+  const response = await fetch(apiURL(endpoint), { method: 'POST', signal, headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' } });
   if (!response.ok) throw responseError(response, await response.text());
   return { blob: await response.blob(), headers: response.headers };
 }
@@ -96,7 +104,7 @@ export async function lines(endpoint, query, signal) {
     const timer = setTimeout(() => silent.abort(), readTimeout);
     return promise.finally(() => clearTimeout(timer));
   };
-  const response = await withIdleTimeout(fetch(new URL(`api/v1/${endpoint}?${new URLSearchParams(query)}`, base), {
+  const response = await withIdleTimeout(fetch(apiURL(`${endpoint}?${new URLSearchParams(query)}`), {
     cache: 'no-store', signal: AbortSignal.any([signal, silent.signal]), headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' },
   }));
   if (!response.ok) throw responseError(response, await response.text());
