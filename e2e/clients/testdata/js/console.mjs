@@ -29,7 +29,7 @@ let deleted = false;
 const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queues/50%252F") && m.text().includes("404");
 const lockedByFirstUser = (m) => process.argv[4] === "--first-user" && m.text().includes("401");
 const refusedLogin = (m) => /\/mq\/api\/v1\/oidc$/.test(m.location().url) || /\/mq\/api\//.test(m.location().url) && m.text().includes("401");
-const outdatedForm = (m) => m.location().url.includes("worker?if_version=") && m.text().includes("409");
+const outdatedForm = (m) => /worker\?.*if_version=/.test(m.location().url) && m.text().includes("409");
 expectedErrors.push(refusedLogin, lockedByFirstUser, expected, outdatedForm, duringFailover, afterDeletion);
 
 // checkTrace follows a message from an MQTT device to an SQS worker.
@@ -253,7 +253,9 @@ async function checkUsers() {
   await stomp("lamp-7", "password-of-the-lamp");
   step("a connected device is revoked");
 
+  const outdated = await entry("worker").elementHandle();
   await change(button("Change password", entry("worker")), { Password: "changed" }, "Change password", "change password");
+  await outdated.waitForElementState("hidden"); // the new row has the new version
   await button("Change role", entry("worker")).click();
   await field("Admin role").selectOption("monitor");
   await submit("Save", "change role");

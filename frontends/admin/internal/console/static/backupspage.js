@@ -1,6 +1,6 @@
 // The Backups page lists the backups stored on this node.
 
-import { download, request, get, path } from './api.js';
+import { download, request, get, path, saveIf } from './api.js';
 import { el, sync } from './dom.js';
 import { button, empty, field, row, table, text } from './components.js';
 import { dialog } from './dialog.js';
@@ -33,7 +33,7 @@ function create(refresh) {
     title: 'Create backup', label: 'Create', fields: [field('Name', name)],
     command: () => name.value && cli('backup create', [name.value]),
     async run() {
-      const made = await request('POST', 'backups', { name: name.value });
+      const made = await saveIf('POST', 'backups', 0, { name: name.value });
       refresh();
       return `Created backup ${made.name}: ${bytes(made.bytes)} in ${made.path}.`;
     },

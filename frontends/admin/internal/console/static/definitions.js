@@ -1,6 +1,6 @@
 // Shared by the pages for users, access keys, permissions, quotas and policies.
 
-import { queryString, request } from './api.js';
+import { queryString, saveIf } from './api.js';
 import { el } from './dom.js';
 import { button, code, row } from './components.js';
 import { dialog } from './dialog.js';
@@ -67,27 +67,14 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
   },
 });
 
-// requestConfirmed sends a change of definitions. If the broker requires confirmation, it shows why and asks.
-export async function requestConfirmed(method, endpoint, body, query = {}) {
-  const send = (more) => request(method, endpoint + queryString({ ...query, ...more }), body);
+// saveConfirmed is like saveIf for a change of definitions. If the broker requires confirmation, it shows why and asks.
+export async function saveConfirmed(method, endpoint, version, body) {
+  const send = (query) => saveIf(method, endpoint + queryString(query), version, body);
   const { discards, effects } = await send({ dry_run: true });
   if (effects) await confirmEffects(effects);
   if (discards) await confirmEstimate(discards);
   return send({ discard: !!(discards || effects) });
 }
 
-const conflicts = {
-  definition_changed: 'Nothing was saved, because someone else has changed or removed this entry. Cancel, and edit its current version.',
-  definition_exists: 'Nothing was saved, because an entry with this name exists. Cancel, and edit that entry.',
-};
-
-// saveEntry replaces the entry that a form was filled from, unless it has changed since. An entry without a source is new.
-export async function saveEntry(endpoint, { source }, body) {
-  const query = { if_version: source?.version ?? 0 };
-  try {
-    return await requestConfirmed('PUT', endpoint, body, query);
-  } catch (error) {
-    if (conflicts[error.code]) error.message = conflicts[error.code];
-    throw error;
-  }
-}
+// versionOf returns the version of the entry that a form was filled from. The empty entry of a new form has version 0.
+export const versionOf = (entry) => entry.version ?? entry.source?.version ?? 0;

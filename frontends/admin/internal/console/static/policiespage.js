@@ -3,7 +3,7 @@
 import { path } from './api.js';
 import { el } from './dom.js';
 import { field, pairs, text } from './components.js';
-import { changeDialog, definitionList, linesInput, readOnly, requestConfirmed, saveEntry, textLines } from './definitions.js';
+import { changeDialog, definitionList, linesInput, readOnly, saveConfirmed, textLines, versionOf } from './definitions.js';
 import { cli, flatten } from './format.js';
 
 export const policiesPage = (_, query, app) => definitionList({
@@ -61,17 +61,17 @@ function edit(app, p) {
       field('Settings', settings, 'One NAME=VALUE per line, such as retention=14d, history=7d, delivery_rate=50/s or dead_letter.max_receives=5.')],
     command: () => (name.value && keepsAll()
       ? cli('policy set', [name.value], { match: match.value, 'apply-to': commaList(applyTo.value).join(',') || (p.apply_to?.length ? null : ''), order: order.value, ...toFlags(entries()) }) : ''),
-    send: () => saveEntry(path('policies', name.value), p, {
+    send: () => saveConfirmed('PUT', path('policies', name.value), versionOf(p), {
       match: match.value, apply_to: commaList(applyTo.value), order: Number(order.value), settings: toSettings(entries()),
     }),
     done: () => `Saved policy ${name.value}.`,
   });
 }
 
-const remove = (app, { name }) => changeDialog(app, {
+const remove = (app, p, { name } = p) => changeDialog(app, {
   title: `Remove policy ${name}`, label: 'Remove', danger: true,
   about: 'Its queues get their settings from the remaining policies and the defaults.',
   command: () => cli('policy rm', [name]),
-  send: () => requestConfirmed('DELETE', path('policies', name)),
+  send: () => saveConfirmed('DELETE', path('policies', name), versionOf(p)),
   done: () => `Removed policy ${name}.`,
 });

@@ -1,9 +1,9 @@
 // The Queues page lists and creates queues.
 
-import { get, request } from './api.js';
+import { get, saveIf } from './api.js';
 import { el, set, setText } from './dom.js';
 import { button, choice, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
-import { dialog, navigate } from './dialog.js';
+import { dialog, navigate, withWarning } from './dialog.js';
 import { pagedList } from './list.js';
 import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, rate } from './format.js';
 
@@ -54,10 +54,15 @@ function queueRow(q) {
 }
 
 function create(suggested) {
-  const name = text({ required: true, value: suggested, oninput() {
-    if (name.value.endsWith('.fifo') !== (kind.value === 'fifo')) kind.value = name.value.endsWith('.fifo') ? 'fifo' : 'standard';
-  } });
+  const name = text({ required: true, value: suggested, oninput: suggestKind });
   const kind = choice([['standard', 'standard'], ['fifo', 'FIFO: ordered and deduplicated'], ['priority', 'priority: 0 to 9']]);
+  let kindChosen = false;
+  kind.addEventListener('change', () => { kindChosen = true; });
+  function suggestKind() {
+    if (!kindChosen) kind.value = name.value.endsWith('.fifo') ? 'fifo' : 'standard';
+  }
+  suggestKind();
+  const fullName = () => (kind.value === 'fifo' && !name.value.endsWith('.fifo') ? `${name.value}.fifo` : name.value);
   const dead = text();
   const maxReceives = el('input', { type: 'number', min: 1, max: 1000, value: 5 });
   const receives = field('Max receives', maxReceives, 'Receives allowed before a message is dead-lettered.');
@@ -65,19 +70,20 @@ function create(suggested) {
   dialog({
     title: 'Add a new queue', label: 'Add queue',
     fields: [
-      field('Name', name, 'FIFO queue names must end in .fifo.'), field('Kind', kind),
+      field('Name', name, 'The name of a FIFO queue ends in .fifo, which is added if you omit it.'), field('Kind', kind),
       field('Dead-letter queue', dead, 'Optional. Takes the messages that exceed the receive limit, and is created on demand.'),
       receives,
     ],
     command() {
       receives.hidden = !dead.value;
-      return name.value && cli('queue create', [name.value], flags());
+      return name.value && cli('queue create', [fullName()], flags());
     },
     async run() {
       const settings = { fifo: kind.value === 'fifo', priority: kind.value === 'priority' };
       if (dead.value) settings.dead_letter = { queue: dead.value, max_receives: Number(maxReceives.value) };
-      await request('POST', 'queues', { name: name.value, settings });
-      navigate(queueHash(name.value));
+      const added = await saveIf('POST', 'queues', 0, { name: fullName(), settings });
+      navigate(queueHash(added.name));
+      return withWarning(`Added queue ${added.name}.`, added.warning);
     },
   });
 }

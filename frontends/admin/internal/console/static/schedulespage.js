@@ -1,6 +1,6 @@
 // The Schedules page lists the messages that the broker sends repeatedly, and lets an operator change them.
 
-import { request, path } from './api.js';
+import { path, saveIf } from './api.js';
 import { el, setText } from './dom.js';
 import { button, choice, field, queueLink, row, text } from './components.js';
 import { dialog } from './dialog.js';
@@ -43,23 +43,23 @@ function edit(s, refresh) {
   const schedule = () => ({ cron: cron.value, zone: zone.value || undefined, [kind.value]: to.value });
   dialog({
     title: s.name ? `Edit schedule ${s.name}` : 'Add a schedule', label: 'Save',
-    fields: [!s.name && field('Name', name, 'A schedule that already has this name is replaced.'),
+    fields: [!s.name && field('Name', name),
       field('Cron expression', cron, 'Minute, hour, day of the month, month and day of the week. 30 2 * * * is every night at 02:30.'),
       field('Time zone', zone, 'Such as Europe/Berlin.'), field('Send to', kind), field('Queue or topic', to), ...message.fields],
     command: () => message.plain && name.value && cli('schedule add', [name.value, message.body.value], { ...schedule(), ...message.flags() }),
     async run() {
-      await request('PUT', path('schedules', name.value), { ...schedule(), message: message.message() });
+      await saveIf('PUT', path('schedules', name.value), s.version ?? 0, { ...schedule(), message: message.message() });
       refresh();
       return `Saved schedule ${name.value}.`;
     },
   });
 }
 
-const remove = ({ name }, refresh) => dialog({
+const remove = ({ name, version }, refresh) => dialog({
   title: `Remove schedule ${name}`, about: 'It will not run again. The messages that it has sent stay.', label: 'Remove', danger: true,
   command: () => cli('schedule rm', [name]),
   async run() {
-    await request('DELETE', path('schedules', name));
+    await saveIf('DELETE', path('schedules', name), version);
     refresh();
     return `Removed schedule ${name}.`;
   },

@@ -1,6 +1,6 @@
 // The Topics page shows bindings, subscriptions, retained messages and live messages. Each tab has its own URL.
 
-import { canReadMessages, request } from './api.js';
+import { canReadMessages, request, saveIf } from './api.js';
 import { el } from './dom.js';
 import { publishDialog } from './send.js';
 import { button, empty, field, link, queueHash, queueLink, row, text } from './components.js';
@@ -30,7 +30,7 @@ export function topicsPage([at = ''], query, app) {
 }
 
 const bindingList = (options) => pagedList({
-  endpoint: 'topics/bindings', field: 'bindings', key: (b) => JSON.stringify([b.filter, b.queue, b.selector]), ...options,
+  endpoint: 'topics/bindings', field: 'bindings', key: (b) => JSON.stringify([b.filter, b.queue, b.version]), ...options,
 });
 
 // bindingsTab lists the bindings of the named queue. Without a name, it lists those of all ordinary queues.
@@ -40,9 +40,11 @@ export function bindingsTab(queue, query, { node, refresh }) {
     title: 'Bindings', base: queue ? queueHash(queue, 'bindings') : '#/topics', query, refresh, columns,
     fixed: queue ? { queue } : { kind: 'queue' }, orders: { Filter: 'filter', Queue: 'queue' },
     nothing: 'No bindings. A bound queue receives a copy of every message published to a matching topic.',
-    makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator')], columns),
+    makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin,
+      el('div', { class: 'buttons needs-operator' },
+        button('Edit', () => bind(b, refresh)), button('Unbind', () => unbind(b, refresh)))], columns),
   });
-  const tools = el('div', { class: 'tools' }, list.search('Search filters and queues'), button('Add binding', () => bind(queue, refresh), 'needs-operator'));
+  const tools = el('div', { class: 'tools' }, list.search('Search filters and queues'), button('Add binding', () => bind({ queue }, refresh), 'needs-operator'));
   const sns = queue ? el('p', { class: 'sns-sources' })
     : el('p', { class: 'about' }, 'Subscriptions to ', link('#/sns', 'SNS topics'), ' also copy messages to queues, but are not listed here.');
   let fedBySNS; // undefined until it has been checked
@@ -66,28 +68,36 @@ function subscriptionsTab(query, { refresh }) {
   return { node: el('div', { class: 'stack' }, about, el('div', { class: 'tools' }, list.search('Search filters and sessions')), list.nodes), poll: list.poll };
 }
 
-function bind(name, refresh) {
-  const filter = text({ required: true, placeholder: 'orders/#' });
-  const queue = text({ required: true, value: name });
-  const selector = text({ placeholder: "color = 'red'" });
+// bind adds a binding, or changes the selector of one that has a version.
+function bind(b, refresh) {
+  const filter = text({ required: true, value: b.filter, placeholder: 'orders/#' });
+  const queue = text({ required: true, value: b.queue });
+  const selector = text({ value: b.selector, placeholder: "color = 'red'" });
   dialog({
-    title: 'Add binding', label: 'Bind',
-    fields: [field('Filter', filter, '+ matches one level; a trailing # matches all remaining levels.'), field('Queue', queue), field('Selector', selector, 'Optional. Only matching messages are routed to the queue.')],
+    title: b.version ? `Edit the binding of ${b.queue} to ${b.filter}` : 'Add binding', label: b.version ? 'Save' : 'Bind',
+    fields: [
+      !b.version && field('Filter', filter, '+ matches one level; a trailing # matches all remaining levels.'),
+      !b.version && field('Queue', queue),
+      field('Selector', selector, 'Optional. Only matching messages are routed to the queue.'),
+    ],
     command: () => filter.value && queue.value && cli('topic bind', [filter.value, queue.value], { selector: selector.value }),
     async run() {
-      const { warning } = await request('POST', 'topics/bindings', { filter: filter.value, queue: queue.value, ...(selector.value && { selector: selector.value }) });
+      const binding = { filter: filter.value, queue: queue.value, selector: selector.value };
+      const { warning } = await saveIf('POST', 'topics/bindings', b.version ?? 0, binding);
       refresh();
-      return warning && withWarning('Added the binding.', warning);
+      return withWarning(`${b.version ? 'Saved' : 'Added'} the binding of ${queue.value} to ${filter.value}.`, warning);
     },
   });
 }
 
-const unbind = (b, refresh) => dialog({
-  title: 'Remove binding', about: `${b.queue} will stop receiving messages from ${b.filter}. Queued messages are kept.`, label: 'Unbind',
-  command: () => cli('topic unbind', [b.filter, b.queue]),
+const unbind = ({ filter, queue, version }, refresh) => dialog({
+  title: 'Remove binding', label: 'Unbind',
+  about: `${queue} will stop receiving messages from ${filter}. Queued messages are kept.`,
+  command: () => cli('topic unbind', [filter, queue]),
   async run() {
-    await request('DELETE', `topics/bindings?${new URLSearchParams({ filter: b.filter, queue: b.queue })}`);
+    await saveIf('DELETE', `topics/bindings?${new URLSearchParams({ filter, queue })}`, version);
     refresh();
+    return `Removed the binding of ${queue} to ${filter}.`;
   },
 });
 
