@@ -132,7 +132,7 @@ function attributeFields(initial) {
   const more = button('Add an attribute', () => add({}).node.firstChild.focus());
   initial.forEach(add);
   return {
-    node: el('div', { class: 'attributes', role: 'group', 'aria-label': 'Attributes' }, list, el('div', {}, more)),
+    node: el('fieldset', { class: 'attributes' }, el('legend', {}, 'Attributes'), list, el('div', {}, more)),
     read: () => [...rows].map((row) => row.read()),
   };
 }

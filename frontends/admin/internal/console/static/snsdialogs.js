@@ -13,7 +13,9 @@ export const snsPath = (...parts) => path('plugins', 'sns', 'topics', ...parts);
 export function topicDialog(topic, refresh) {
   const name = text({ required: true, value: topic.name, pattern: '[\\w\\-]+(\\.fifo)?', oninput: draw });
   const dedup = el('input', { type: 'checkbox', checked: topic.content_dedup });
-  const size = el('input', { type: 'number', min: 1 << 10, max: 1 << 20, value: topic.max_message_bytes, placeholder: 256 << 10 });
+  const size = el('input', {
+    type: 'number', min: 1 << 10, max: 1 << 20, value: topic.max_message_bytes, placeholder: 256 << 10,
+  });
   const dedupField = field('Content-based deduplication', dedup, 'Messages then need no deduplication ID.');
   function draw() {
     dedupField.hidden = !name.value.endsWith('.fifo');

@@ -29,9 +29,7 @@ function listPage(query, { refresh }) {
   return { title: 'SNS topics', node: el('div', { class: 'stack' }, tools, list.nodes, equivalent()), poll: list.poll };
 }
 
-const columns = [
-  'Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', 'Last error', '',
-];
+const columns = ['Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', ''];
 
 function topicPage(name, query, { refresh }) {
   let topic; // from the latest poll
@@ -93,7 +91,8 @@ function subscriptionRow(topic, sub, refresh) {
   const remove = button('Unsubscribe', () => unsubscribeDialog(topic, latest, refresh));
   const declared = el('span', { class: 'about' }, 'declared');
   const actions = el('div', { class: 'buttons needs-operator' }, edit, remove, declared);
-  const r = row([name, state, '', filter, deadLetters ? queueLink(deadLetters) : '–', '', '', '', error, actions], columns);
+  const dead = deadLetters ? queueLink(deadLetters) : '–';
+  const r = row([name, el('div', {}, state, ' ', error), '', filter, dead, '', '', '', actions], columns);
   return { node: r.node, update(s) {
     latest = s;
     setText(state, s.queue_missing ? 'queue missing' : s.state);
@@ -101,7 +100,8 @@ function subscriptionRow(topic, sub, refresh) {
     r.setText(2, s.raw ? 'raw' : 'envelope');
     setText(filter, s.filter_policy ? `${s.filter_policy_scope ? 'body: ' : ''}${s.filter_policy}` : '–');
     [s.backlog, s.delivered, s.failed].forEach((n, i) => r.setText(i + 5, http ? count(n ?? 0) : '–'));
-    setText(error, s.last_error ? `${age(s.last_error_at)} ago: ${s.last_error}` : '–');
+    error.hidden = !s.last_error;
+    setText(error, s.last_error ? `Failed ${age(s.last_error_at)} ago: ${s.last_error}` : '');
     edit.hidden = !!s.declared || s.state === 'deleted';
     remove.hidden = !!s.declared;
     declared.hidden = !s.declared;
