@@ -302,14 +302,16 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 // checkMove checks the options of a task and the client's permissions. If the task is routed, it leaves the check of the
 // queues to the home shard, because this shard may not have them.
 func (c *Client) checkMove(o MoveOptions) error {
-	switch f := &o.Filter; {
+	f := &o.Filter
+	texts := append([]string{f.Text, f.LooseText, f.Selector, f.Group, f.Source, f.Cause}, f.IDs...)
+	switch {
 	case o.Rate < 0 || o.Rate > MaxMoveRate:
 		return fmt.Errorf("%w: invalid rate %d: use 0 to %d", ErrInvalidArgument, o.Rate, MaxMoveRate)
 	case o.Limit < 0:
 		return fmt.Errorf("%w: the number of messages must not be negative", ErrInvalidArgument)
 	case o.Delete && (f.IsZero() || o.Destination != ""):
 		return fmt.Errorf("%w: a deletion needs message IDs or a filter, and takes no destination", ErrInvalidArgument)
-	case !utf8.ValidString(strings.Join(append([]string{f.Text, f.Selector, f.Group, f.Source, f.Cause}, f.IDs...), " ")):
+	case !utf8.ValidString(strings.Join(texts, " ")):
 		return fmt.Errorf("%w: the filter of a task must be valid UTF-8", ErrInvalidArgument) // it is stored as JSON
 	}
 	if _, err := o.Filter.Compile(0); err != nil {
@@ -321,8 +323,8 @@ func (c *Client) checkMove(o MoveOptions) error {
 	if err := c.authorizeMove(&o); err != nil {
 		return err
 	}
-	if o.Filter.HasTimes() && !o.CheckOnly {
-		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without them
+	if o.Filter.NeedsFormat8() && !o.CheckOnly {
+		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without a condition
 			return err
 		}
 	}

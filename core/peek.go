@@ -350,7 +350,9 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	switch err := message.Decode(rec, &m); {
 	case err == nil:
 		s.page.ReachedAt = ArrivedAt(&m)
-		matches, s.err = s.matcher.Headers(&m)
+		if s.matcher.Key(message.Key{Shard: uint16(s.engine.shard), Seq: seq}) {
+			matches, s.err = s.matcher.Headers(&m)
+		}
 	case s.task != nil && s.task.Filter.IsZero(): // the task cannot take all messages, as it was asked to
 		s.err = fmt.Errorf("message %d: %w", seq, err)
 	default:

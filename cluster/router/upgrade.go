@@ -12,11 +12,11 @@ func needsFormat8(argument any) bool {
 	usesNewSetting := func(c *settings.QueueConfig) bool { return c.History != 0 || c.DeliveryRate != "" }
 	switch in := argument.(type) {
 	case *searchCall:
-		return in.Options.Filter.HasTimes()
+		return in.Options.Filter.NeedsFormat8()
 	case *core.MoveOptions:
-		return in.Filter.HasTimes()
+		return in.Filter.NeedsFormat8()
 	case *runMoveCall:
-		return in.Task.Filter.HasTimes()
+		return in.Task.Filter.NeedsFormat8()
 	case *declareCall:
 		return usesNewSetting(&in.Config)
 	case *configureCall:

@@ -25,6 +25,9 @@ func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
+	flags.StringSliceVar(&f.Refs, "ref", nil, "match the one stored message with this `REF` (repeatable)")
+	flags.StringVar(&f.LooseText, "loose-text", "", "match bodies that contain `TEXT`, ignoring case and JSON layout")
+	flags.Var(filterTime{&f.AsOf}, "as-of", "match messages that had arrived by this RFC 3339 `TIME`")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
 	flags.StringSliceVar(&f.States, "state", nil,
 		"match this `STATE`: ready, in_flight, delayed, backoff, blocked, paused or expired (repeatable)")

@@ -50,6 +50,8 @@ func (m *taskStarter) checkFlags(cmd *cobra.Command) error {
 	for name, empty := range map[string]bool{
 		"id":         len(f.IDs) == 0,
 		"text":       f.Text == "",
+		"ref":        len(f.Refs) == 0,
+		"loose-text": f.LooseText == "",
 		"selector":   strings.TrimSpace(f.Selector) == "",
 		"state":      len(f.States) == 0,
 		"group":      f.Group == "",

@@ -4,9 +4,12 @@ package inspect
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/hex"
 	"fmt"
+	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf16"
@@ -18,9 +21,9 @@ import (
 
 // Limits of a Filter.
 const (
-	MaxIDs       = 1000
+	MaxIDs       = 1000      // also of Refs
 	maxIDBytes   = 128 << 10 // of all IDs together, which a move task stores with each step
-	maxTextBytes = 2 << 10   // of Text, Group, Source and Cause
+	maxTextBytes = 2 << 10   // of Text, LooseText, Group, Source and Cause
 )
 
 // NoCause is the value of Filter.Cause that selects the messages that were never dead-lettered.
@@ -46,25 +49,37 @@ type Filter struct {
 	// time at which its message was finished.
 	From, Until int64             `json:",omitzero"`
 	Outcomes    []message.Outcome `json:",omitzero"` // any of these; only the entries of a history have one
+	// Refs selects any of these stored messages; see FormatRef. Several messages can share an ID, but not a ref.
+	Refs []string `json:",omitzero"`
+	// LooseText is like Text, but ignores letter case and the layout of JSON: white space around the text and next to
+	// punctuation, the kind and amount of other white space, and backslashes before a quote or a backslash.
+	LooseText string `json:",omitzero"`
+	// AsOf, in Unix milliseconds, leaves out the messages that were enqueued or first dead-lettered later. Ages are
+	// measured at that time.
+	AsOf int64 `json:",omitzero"`
 }
 
-// HasTimes reports whether From or Until is set.
-func (f *Filter) HasTimes() bool { return f.From != 0 || f.Until != 0 }
+// NeedsFormat8 reports whether the filter has a condition that a broker with store format 7 would ignore.
+func (f *Filter) NeedsFormat8() bool {
+	return f.From != 0 || f.Until != 0 || len(f.Refs) > 0 || f.LooseText != "" || f.AsOf != 0
+}
 
 // IsZero reports whether the filter has no condition.
 func (f *Filter) IsZero() bool {
-	return len(f.IDs)+len(f.States)+len(f.Outcomes) == 0 && f.MinAge == 0 && f.MaxAge == 0 && f.From == 0 && f.Until == 0 &&
+	return len(f.IDs)+len(f.States)+len(f.Outcomes) == 0 && f.MinAge == 0 && f.MaxAge == 0 && !f.NeedsFormat8() &&
 		f.Text == "" && strings.TrimSpace(f.Selector) == "" && f.Group == "" && f.Source == "" && f.Cause == ""
 }
 
-// Matcher is a compiled Filter. A message matches if it passes Headers, Body and Delivery. The tests are separate
-// because the body and the delivery state cost more to get. A Matcher is safe for concurrent use.
+// Matcher is a compiled Filter. A message matches if it passes Key, Headers, Body and Delivery. The tests are
+// separate because the body and the delivery state cost more to get. A Matcher is safe for concurrent use.
 type Matcher struct {
 	filter Filter
 	now    int64
+	keys   map[message.Key]bool
 	ids    map[message.ID]bool
 	jmsIDs map[string]bool
 	texts  [][]byte // Filter.Text in each encoding that a body may use
+	loose  [][]byte // likewise for Filter.LooseText, normalized
 	// A selector that tests the delivery count is in lateSelector, and any other is in selector.
 	selector, lateSelector *selector.Selector
 	reason                 message.DeadLetterReason // that Filter.Cause names, if any
@@ -82,13 +97,17 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	case len(f.IDs) > MaxIDs || len(strings.Join(f.IDs, "")) > maxIDBytes:
 		return invalid("got %d message IDs, want at most %d, with at most %d bytes in all",
 			len(f.IDs), MaxIDs, maxIDBytes)
-	case max(len(f.Text), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
+	case len(f.Refs) > MaxIDs:
+		return invalid("got %d message refs, want at most %d", len(f.Refs), MaxIDs)
+	case f.LooseText != "" && strings.TrimSpace(f.LooseText) == "":
+		return invalid("a loose text must not consist of white space")
+	case max(len(f.Text), len(f.LooseText), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
 		return invalid("a filter's text, group, source and cause are each limited to %d bytes", maxTextBytes)
 	case f.MinAge < 0 || f.MaxAge < 0:
 		return invalid("an age must not be negative")
 	case f.MaxAge > 0 && f.MinAge > f.MaxAge:
 		return invalid("no message can be both older than %v and newer than %v", f.MinAge, f.MaxAge)
-	case f.From < 0 || f.Until < 0:
+	case f.From < 0 || f.Until < 0 || f.AsOf < 0:
 		return invalid("a time must be after 1970")
 	case f.Until != 0 && f.From >= f.Until:
 		return invalid("from must be earlier than until")
@@ -107,6 +126,14 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 			return invalid("invalid message ID %.100q: use a whole UUID, or a JMSMessageID that starts with ID:", text)
 		}
 	}
+	m.keys = make(map[message.Key]bool, len(f.Refs))
+	for _, ref := range f.Refs {
+		key, ok := parseRef(ref)
+		if !ok {
+			return invalid("invalid message ref %.100q: use the ref that a search has returned", ref)
+		}
+		m.keys[key] = true
+	}
 	for _, s := range f.States {
 		if !slices.Contains(States(), s) {
 			return invalid("unknown state %.100q: use one of %v", s, States())
@@ -122,7 +149,13 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		m.selector = nil
 	}
 	if f.Text != "" {
-		m.texts = slices.CompactFunc([][]byte{[]byte(f.Text), modifiedUTF8(f.Text)}, bytes.Equal)
+		m.texts = encodings(f.Text)
+	}
+	if f.LooseText != "" {
+		for _, text := range encodings(strings.TrimSpace(f.LooseText)) {
+			normalized, _ := appendLoose(nil, text, math.MaxInt)
+			m.loose = append(m.loose, normalized)
+		}
 	}
 
 	// A cause is "reason", "reason: whole explanation", or just text from an explanation.
@@ -141,6 +174,23 @@ func ParseID(text string) (id message.ID, ok bool) {
 	b, err := hex.DecodeString(strings.ReplaceAll(text, "-", ""))
 	copy(id[:], b)
 	return id, err == nil && len(b) == len(id)
+}
+
+// FormatRef returns the text that names one stored message in Filter.Refs.
+func FormatRef(key message.Key) string { return fmt.Sprintf("%d-%d", key.Shard, key.Seq) }
+
+func parseRef(ref string) (key message.Key, ok bool) {
+	before, after, _ := strings.Cut(ref, "-")
+	// A number that does not parse is not formatted the same way again.
+	shard, _ := strconv.ParseUint(before, 10, 16)
+	seq, _ := strconv.ParseUint(after, 10, 64)
+	key = message.Key{Shard: uint16(shard), Seq: change.Seq(seq)}
+	return key, FormatRef(key) == ref
+}
+
+// encodings returns text in each encoding that a body may use.
+func encodings(text string) [][]byte {
+	return slices.CompactFunc([][]byte{[]byte(text), modifiedUTF8(text)}, bytes.Equal)
 }
 
 // modifiedUTF8 encodes text as Java does in the body of a JMS map, stream or object message. It differs from UTF-8 for
@@ -164,20 +214,36 @@ func (m *Matcher) Period() (from, until int64) {
 	f := &m.filter
 	from = f.From
 	if f.MaxAge > 0 {
-		from = max(from, m.now-f.MaxAge.Milliseconds())
+		from = max(from, m.agesAt()-f.MaxAge.Milliseconds())
 	}
 	until = f.Until
-	if youngest := m.now - f.MinAge.Milliseconds(); f.MinAge > 0 && (until == 0 || youngest < until) {
+	if youngest := m.agesAt() - f.MinAge.Milliseconds(); f.MinAge > 0 && (until == 0 || youngest < until) {
 		until = youngest + 1
 	}
 	return from, until
 }
 
+// agesAt returns the time at which ages are measured.
+func (m *Matcher) agesAt() int64 { return cmp.Or(m.filter.AsOf, m.now) }
+
+// ArrivedAfter reports whether a message was enqueued or first dead-lettered after the time t. Times are in Unix
+// milliseconds.
+func ArrivedAfter(s *message.Stored, t, now int64) bool {
+	if s.EnqueuedAt > t {
+		return true
+	}
+	// An imported dead letter has a time from another broker's clock, which may be ahead.
+	return s.DeadLetter.FirstAt > t && s.DeadLetter.FirstAt <= now
+}
+
+// Key tests the condition on where a message is stored.
+func (m *Matcher) Key(key message.Key) bool { return len(m.keys) == 0 || m.keys[key] }
+
 // Headers tests the conditions that need neither the body nor the delivery state. It fails rather than skip a message
 // for which the selector needs too much work.
 func (m *Matcher) Headers(s *message.Stored) (bool, error) {
 	f := &m.filter
-	age := m.now - s.EnqueuedAt
+	age := m.agesAt() - s.EnqueuedAt
 	switch {
 	case len(f.IDs) > 0 && !m.hasID(s),
 		f.Group != "" && f.Group != string(s.Group),
@@ -185,6 +251,7 @@ func (m *Matcher) Headers(s *message.Stored) (bool, error) {
 		f.MaxAge > 0 && age > f.MaxAge.Milliseconds(),
 		s.EnqueuedAt < f.From,
 		f.Until != 0 && s.EnqueuedAt >= f.Until,
+		f.AsOf != 0 && ArrivedAfter(s, f.AsOf, m.now),
 		len(f.Outcomes) > 0 && !slices.Contains(f.Outcomes, s.Outcome()),
 		f.Source != "" && f.Source != s.DeadLetter.Source,
 		f.Cause != "" && !m.hasCause(s):
@@ -224,11 +291,14 @@ func selected(s *message.Stored, sel *selector.Selector, receives uint32) (bool,
 }
 
 // NeedsBody reports whether Body can return false.
-func (m *Matcher) NeedsBody() bool { return len(m.texts) > 0 }
+func (m *Matcher) NeedsBody() bool { return len(m.texts)+len(m.loose) > 0 }
 
-// Body tests the condition on the body.
+// Body tests the conditions on the body.
 func (m *Matcher) Body(body []byte) bool {
-	return !m.NeedsBody() || slices.ContainsFunc(m.texts, func(text []byte) bool { return bytes.Contains(body, text) })
+	has := func(texts [][]byte, contains func(body, text []byte) bool) bool {
+		return len(texts) == 0 || slices.ContainsFunc(texts, func(text []byte) bool { return contains(body, text) })
+	}
+	return has(m.texts, bytes.Contains) && has(m.loose, containsLoose)
 }
 
 // State reports whether the filter admits a message in the given state. Ready also admits Paused, so that an operator

@@ -304,6 +304,11 @@ var actionNames = []string{"delete", "extend", "release", "reject", "dead_letter
 // peekedMessage converts a message that a search has found to its API form.
 func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
 	m := displayedMessage(&p.Stored, p.State)
+	key := p.Receipt.Key()
+	if p.Receipt == (core.Receipt{}) { // a memory queue, which is always on this shard
+		key = message.Key{Shard: uint16(a.engine.Shard()), Seq: p.Seq}
+	}
+	m.Ref = inspect.FormatRef(key)
 	if m.Finished, m.EnqueuedAt = apiFinished(&p.Stored); m.Finished != nil {
 		m.Receives = m.Finished.Attempts
 		return m // an entry of a history has no delivery state

@@ -103,6 +103,7 @@ func (a *backend) peek(r *http.Request) (adminapi.MessageList, error) {
 		Examined: page.Examined,
 		Damaged:  page.Damaged,
 		Next:     next,
+		AsOf:     adminapi.Time(a.engine.Now()),
 	}
 	for i := range page.Messages {
 		list.Messages[i] = a.peekedMessage(&page.Messages[i])

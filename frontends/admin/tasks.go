@@ -152,6 +152,7 @@ func (a *backend) previewTask(
 	}
 	limit := cmp.Or(o.Limit, math.MaxInt64)
 	began := time.Now()
+	preview.AsOf = adminapi.Time(a.engine.Now())
 	for more := true; more; {
 		counting := countAll && preview.Matched < limit
 		if !counting && len(missing) == 0 {
@@ -171,6 +172,9 @@ func (a *backend) previewTask(
 			})
 		}
 		preview.Matched = min(preview.Matched+int64(page.Matched), limit)
+		if o.Destination == "" && !o.Delete {
+			preview.Skipped = min(preview.Skipped+a.countUnroutable(ctx, &page), preview.Matched)
+		}
 		search.After = page.Next
 		more = page.More
 	}
@@ -183,6 +187,25 @@ func (a *backend) previewTask(
 			core.ErrNoMessage, where, strings.Join(slices.Sorted(maps.Keys(missing)), ", "))
 	}
 	return preview, nil
+}
+
+// countUnroutable counts the matches of a search that are not dead letters, or whose source queue has been deleted.
+func (a *backend) countUnroutable(ctx context.Context, page *core.SearchPage) (n int64) {
+	bySource := map[string]int64{}
+	for _, g := range page.Failures {
+		bySource[g.Source] += int64(g.Messages)
+	}
+	for i := range page.Messages {
+		bySource[page.Messages[i].DeadLetter.Source]++
+	}
+	for source, messages := range bySource {
+		if source == "" {
+			n += messages
+		} else if _, err := a.client.Queue(ctx, source); errors.Is(err, core.ErrNoQueue) {
+			n += messages
+		}
+	}
+	return n
 }
 
 // checkDeadLetters checks that the named queue is another queue's dead-letter queue, holds dead letters, or is a

@@ -28,7 +28,7 @@ var PeekMessages = Operation[None, MessageList]{
 		"priority, delay or shard.",
 	Parameters: []Parameter{
 		queueName, smallPageLimit, pageAfter, listReverse, byID, byText, bySelector, byState, byGroup, byOlderThan,
-		byNewerThan, bySource, byCause, byFrom, byUntil, byOutcome, inHistory,
+		byNewerThan, bySource, byCause, byFrom, byUntil, byOutcome, byRef, byLooseText, byAsOf, inHistory,
 	},
 	Result: "A page of messages.",
 	Errors: []int{404},
@@ -55,7 +55,7 @@ var ExportMessages = Operation[None, ExportList]{
 	Description: "Finds messages as peekMessages does, and returns them in the form that importMessages takes.",
 	Parameters: []Parameter{
 		queueName, pageLimit, pageAfter, byID, byText, bySelector, byState, byGroup, byOlderThan, byNewerThan,
-		bySource, byCause, byFrom, byUntil, byOutcome, inHistory,
+		bySource, byCause, byFrom, byUntil, byOutcome, byRef, byLooseText, byAsOf, inHistory,
 	},
 	Result: "A page of messages.",
 	Errors: []int{404},
@@ -157,6 +157,8 @@ type Published struct {
 // Message is a received, peeked or retained message.
 type Message struct {
 	ID string `json:"id"` // message ID
+	// Names this stored message in a filter, even if others have the same ID. Only peekMessages sets this field.
+	Ref string `json:"ref,omitempty"`
 	// Sequence number of the message. It is a string because it exceeds 2^53.
 	Sequence uint64 `json:"sequence,string" schema:"pattern: '^[0-9]+$'"`
 	// The body, if it is valid UTF-8 and not empty.
@@ -225,6 +227,8 @@ type MessageList struct {
 	Damaged  int       `json:"damaged,omitzero"`  // how many corrupt messages were skipped for this page
 	// The after parameter for the next page. Absent on the last page.
 	Next string `json:"next,omitempty"`
+	// The as_of condition that leaves out the messages that arrive from now on. Only peekMessages sets this field.
+	AsOf Time `json:"as_of,omitzero"`
 }
 
 // ReceiveRequest holds options for receiving messages.
@@ -381,6 +385,9 @@ type MessageFilter struct {
 	From      Time     `json:"from,omitzero"`
 	Until     Time     `json:"until,omitzero"`
 	Outcomes  []string `json:"outcome,omitempty" schema:"enum: [acknowledged, dead_lettered, expired, discarded]"`
+	Refs      []string `json:"ref,omitempty" schema:"maxItems: 1000"`
+	LooseText string   `json:"loose_text,omitempty"`
+	AsOf      Time     `json:"as_of,omitzero"`
 }
 
 // parameters maps the name of each query parameter to its field.
@@ -389,6 +396,7 @@ func (f *MessageFilter) parameters() map[string]any {
 		"id": &f.IDs, "text": &f.Text, "selector": &f.Selector, "state": &f.States, "group": &f.Group,
 		"older_than": &f.OlderThan, "newer_than": &f.NewerThan, "source": &f.Source, "cause": &f.Cause,
 		"from": &f.From, "until": &f.Until, "outcome": &f.Outcomes,
+		"ref": &f.Refs, "loose_text": &f.LooseText, "as_of": &f.AsOf,
 	}
 }
 
@@ -451,6 +459,7 @@ func (f *MessageFilter) Core() inspect.Filter {
 		IDs: f.IDs, Text: f.Text, Selector: f.Selector, Group: f.Group, Source: f.Source, Cause: f.Cause,
 		MinAge: time.Duration(f.OlderThan), MaxAge: time.Duration(f.NewerThan),
 		From: int64(f.From), Until: int64(f.Until),
+		Refs: f.Refs, LooseText: f.LooseText, AsOf: int64(f.AsOf),
 	}
 	for _, o := range f.Outcomes {
 		out.Outcomes = append(out.Outcomes, message.Outcome(o))

@@ -128,6 +128,20 @@ var (
 		Repeated:    true,
 		Schema:      "enum: [acknowledged, dead_lettered, expired, discarded]",
 	}
+	byRef = Parameter{
+		Name:        "ref",
+		Description: "Any of these stored messages, by the ref that peekMessages has returned. Up to 1000.",
+		Repeated:    true,
+	}
+	byLooseText = Parameter{
+		Name:        "loose_text",
+		Description: "The body contains this text, apart from letter case and the white space and escaped quotes of JSON.",
+	}
+	byAsOf = Parameter{
+		Name:        "as_of",
+		Description: "The message had arrived by this time, at which ages are then measured.",
+		Schema:      "format: date-time",
+	}
 	inHistory = Parameter{
 		Name:        "history",
 		Description: "Apply the request to the history of the queue, and not to its messages.",

@@ -84,8 +84,8 @@ type TaskRequest struct {
 	Delete bool `json:"delete,omitzero"`
 	DryRun bool `json:"dry_run,omitzero"` // only count the messages
 	// Select entries of the queue's history. Needs a filter. Without delete, the task replays them: it sends copies to
-	// the destination, which defaults to the queue itself. Unless the filter has an id or an outcome, a replay takes
-	// only acknowledged messages.
+	// the destination, which defaults to the queue itself. Unless the filter has an id, a ref or an outcome, a replay
+	// takes only acknowledged messages.
 	History bool `json:"history,omitzero"`
 }
 
@@ -93,6 +93,10 @@ type TaskRequest struct {
 type TaskPreview struct {
 	Matched int64 `json:"matched"`          // messages that the task would select now
 	Partial bool  `json:"partial,omitzero"` // the count stopped after 20 seconds, so more messages may match
+	// Matches that a redrive would leave in the queue, because they have no source queue to return to.
+	Skipped int64 `json:"skipped,omitzero"`
+	// When the count began. As a condition of the filter, it keeps the task from taking messages that arrive later.
+	AsOf Time `json:"as_of,omitzero"`
 }
 
 // Task is a background task that moves messages between queues, or deletes them.
