@@ -18,8 +18,8 @@ type Provenance struct {
 	Inherited []InheritedSetting `json:"-"`
 }
 
-// InheritedSetting names a setting and the pattern of the policy that supplies its value.
-type InheritedSetting struct{ Key, Policy string }
+// InheritedSetting names a setting, and the pattern and name of the policy that supplies its value.
+type InheritedSetting struct{ Key, Policy, PolicyName string }
 
 // SetExplicit records that a user chose the given settings, so that no policy overrides them even if they equal their
 // defaults.

@@ -225,6 +225,10 @@ func apiQueue(q core.Queue) adminapi.Queue {
 		Effective:  queuesettings.Effective(q.Config),
 		Origins:    queuesettings.Origins(q.Config),
 	}
+	out.Policies = make(map[string]string, len(q.Config.Inherited))
+	for _, s := range q.Config.Inherited {
+		out.Policies[s.Key] = s.PolicyName
+	}
 	if !q.Placement.HomeOnly() {
 		out.Placement = &adminapi.Placement{Sends: q.Placement.Sends, Partitions: q.Placement.Partitions}
 	}

@@ -219,6 +219,8 @@ type Queue struct {
 	Effective Settings `json:"effective_settings"`
 	// The source of each setting, which is file, explicit, default or policy PATTERN.
 	Origins map[string]string `json:"origins,omitempty" schema:"example: {retention: default}"`
+	// The name of the policy that supplies each inherited setting.
+	Policies map[string]string `json:"policies,omitempty" schema:"example: {retention: short-lived}"`
 	// The value in the configuration file of each declared setting that now has another value. The file's value applies
 	// again at the next start, failover or reload, unless the setting cannot be changed.
 	Overridden map[string]string `json:"overridden,omitempty" schema:"example: {visibility_timeout: 1m}"`

@@ -30,6 +30,11 @@ type policy struct {
 	values  settings.QueueConfig // the policy's value for each setting in policy.fields
 }
 
+// inherited records that p supplies a setting.
+func (p *policy) inherited(key string) settings.InheritedSetting {
+	return settings.InheritedSetting{Key: key, Policy: p.Match, PolicyName: p.PolicyName}
+}
+
 // CompilePolicies validates a list of policies and prepares it for the engine. It returns nil for an empty list. Each
 // error starts with a configuration key, such as "policies[0].match".
 func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (settings.Policies, error) {
@@ -43,7 +48,9 @@ func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (sett
 			errs = append(errs, fmt.Errorf("policies[%d]%s: %w", i, key, err))
 		}
 	}
+	names := configs.PolicyNames(list)
 	for i, declared := range list {
+		declared.PolicyName = names[i]
 		pattern, err := parseMatch(declared)
 		if declared.Match != "" { // package configs reports a missing pattern
 			check(i, ".match", err)
@@ -228,7 +235,7 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 			}
 			inheritable := f.key == "sqs_attributes" || !f.isExplicit(c, defaults) // attributes are merged
 			if inheritable && p.supply(f, &q, c) {
-				supplied.Inherited = append(supplied.Inherited, settings.InheritedSetting{Key: f.key, Policy: p.Match})
+				supplied.Inherited = append(supplied.Inherited, p.inherited(f.key))
 			}
 		}
 	}
@@ -262,7 +269,7 @@ func (s *policySet) capBuffer(
 		}
 		if allowed < *limit(c) {
 			*limit(c) = allowed
-			c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: key, Policy: p.Match})
+			c.Inherited = append(c.Inherited, p.inherited(key))
 		}
 		return
 	}
@@ -318,7 +325,7 @@ func (p *policy) mergeAttributes(c *settings.QueueConfig) bool {
 	maps.Copy(merged, c.Attributes)
 	for _, name := range slices.Sorted(maps.Keys(merged)) {
 		if _, own := c.Attributes[name]; !own {
-			c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: attributeKey(name), Policy: p.Match})
+			c.Inherited = append(c.Inherited, p.inherited(attributeKey(name)))
 		}
 	}
 	added := len(merged) > len(c.Attributes)
