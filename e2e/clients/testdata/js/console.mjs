@@ -123,7 +123,7 @@ async function checkRouting() {
   assert.deepEqual(await rows.locator("td:nth-child(2)").allInnerTexts(), ["delivered", "enqueued", "copied"]);
   await accessible("a filtered trace");
   await page.getByLabel("Filter events").fill("");
-  assert.equal(await rows.count(), 7);
+  assert.equal(await rows.count(), 200, "the filter has thrown events away");
 }
 
 const chart = (title) => page.locator(".chart", { has: page.getByText(title, { exact: true }) });
@@ -363,6 +363,7 @@ async function checkHistory() {
   const [download] = await Promise.all([page.waitForEvent("download"), button("Download").click()]);
   assert.equal(readFileSync(await download.path(), "utf8").trim().split("\n").length, 3);
 
+  await button("Select all matching entries").click();
   await button("Replay").click();
   await dialogSays("2 entries will be replayed.");
   await dialogSays('Filter: body contains "order"; finished from 2020-01-01 00:00:00; outcome acknowledged.');
@@ -370,6 +371,7 @@ async function checkHistory() {
   await page.getByText("2 entries replayed.").waitFor();
   assert.deepEqual(await bodies("orders"), ["order 1", `order 2 ${hostile}`]);
 
+  await button("Clear the selection").click();
   await page.getByLabel(`Select message ${ids[2]}`).check();
   await button("Replay").click();
   await dialogSays("1 entry will be replayed.");
@@ -471,6 +473,7 @@ async function checkSelection() {
   await page.goto(`${url}/console/#/queues/parked.fifo?text=x`);
   await page.getByRole("row", { name: "x2" }).getByRole("checkbox").check();
   for (const [matches, left] of [["1 message", ["m1", "x1", "x3"]], ["2 messages", ["m1"]]]) { // the checked row, then all matches
+    if (left.length === 1) await button("Select all matching messages").click();
     await button("Delete", page.locator(".selection")).click();
     await page.getByText(`${matches} will be deleted.`).waitFor();
     await button("Delete messages").click();

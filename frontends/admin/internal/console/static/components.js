@@ -24,24 +24,31 @@ export function readableName(queue) {
 export const queueLink = (queue, ...text) => link(queueHash(queue), ...(text.length ? text : [readableName(queue)]));
 export const queueHash = (queue, part = '') => `#/queues/${encodeURIComponent(queue)}${part && `/${part}`}`;
 
-// code renders a code block with a Copy button.
+// code renders a code block with a Copy button. If setText gets a shortened text, its second argument is a function
+// that returns the whole text for copying.
 export function code(text, label = 'Command line') {
   const pre = el('pre', { tabindex: 0, role: 'region', 'aria-label': label }, text);
+  let whole;
   const copy = el('button', {
     type: 'button', class: 'copy', 'aria-label': `Copy: ${label}`,
     async onclick() {
+      const all = whole?.() ?? pre.textContent;
       try {
-        await navigator.clipboard.writeText(pre.textContent);
+        await navigator.clipboard.writeText(all);
         setText(copy, 'Copied');
       } catch {
         // The clipboard API requires HTTPS or localhost. Select the text instead.
+        setText(pre, all);
         getSelection().selectAllChildren(pre);
         setText(copy, 'Selected');
       }
       setTimeout(() => setText(copy, 'Copy'), 1500);
     },
   }, 'Copy');
-  return { node: el('div', { class: 'code' }, pre, copy), setText: (next) => setText(pre, next) };
+  return { node: el('div', { class: 'code' }, pre, copy), setText(next, nextWhole) {
+    whole = nextWhole;
+    setText(pre, next);
+  } };
 }
 
 // kind returns the CSS class for a column title. A title that starts with "#" marks a numeric column. An empty title

@@ -8,9 +8,10 @@ import { el, fill, set } from './dom.js';
 //     error and keeps its input. While it runs, nothing in the form can be changed or canceled.
 //   - command() returns the CLI command, or '' if the current input has no equivalent.
 //   - typed is a text that the user must type before submitting.
+//   - ready() reports whether the form may be submitted. It is called again after each change event.
 //   - cancel() adds a Cancel button. close() is called once run() has succeeded.
 //   - cancelable keeps Cancel enabled, for a long run() that changes nothing, such as a download.
-export function form({ fields = [], command, label, danger, run, cancel, close, typed, cancelable }) {
+export function form({ fields = [], command, label, danger, run, cancel, close, typed, ready, cancelable }) {
   const failed = problem();
   const line = code('');
   const equivalent = el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node);
@@ -60,7 +61,7 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
     equivalent.hidden = !said;
     line.setText(said);
     const unconfirmed = confirm && confirm.value !== typed;
-    submit.disabled = controls.disabled || unconfirmed;
+    submit.disabled = controls.disabled || unconfirmed || ready?.() === false;
   }
   draw();
   return node;

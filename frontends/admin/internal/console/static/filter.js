@@ -2,7 +2,7 @@
 
 import { el } from './dom.js';
 import { choice, field, text } from './components.js';
-import { timestamp } from './format.js';
+import { plural, timestamp } from './format.js';
 
 const states = ['ready', 'in_flight', 'delayed', 'backoff', 'blocked', 'paused', 'expired'];
 const outcomes = ['acknowledged', 'dead_lettered', 'expired', 'discarded'];
@@ -16,7 +16,36 @@ const conditions = [
 // filterFlags converts a filter to the flags of a CLI command.
 export const filterFlags = (filter) => Object.fromEntries(Object.entries(filter).map(([name, value]) => [name.replace('_', '-'), value]));
 
-const bodyInput = (value) => text({ value, 'aria-label': 'Text in the body', placeholder: 'Text in the body', 'data-filter': true });
+// unexpired selects the same messages as a search without conditions.
+export const unexpired = { state: states.filter((state) => state !== 'expired') };
+
+// refFilter returns the filter that selects exactly the given stored messages.
+export function refFilter(messages) {
+  const ref = messages.map((m) => m.ref);
+  return messages.some((m) => m.state === 'expired') ? { ref, state: states } : { ref };
+}
+
+const phrases = {
+  id: (ids) => (ids.length === 1 ? `ID ${ids}` : `one of ${ids.length} IDs`),
+  loose_text: (value) => `body contains "${value}"`,
+  source: (queue) => `source queue ${queue}`,
+  from: (time) => `finished from ${timestamp(time)}`,
+  until: (time) => `finished before ${timestamp(time)}`,
+  outcome: (values) => `outcome ${values.join(' or ').replaceAll('_', '-')}`,
+};
+
+// filterText describes all conditions of a filter, for a confirmation.
+export function filterText({ ref, as_of: asOf, ...others }) {
+  if (ref) return `Filter: ${plural(ref.length, 'selected row')}.`;
+  const parts = Object.entries(others)
+    .map(([name, value]) => phrases[name]?.(value) ?? `${name.replace('_', ' ')} ${[value].flat().join(' or ')}`);
+  return `Filter: ${parts.join('; ') || 'none'}.${asOf ? ` What arrived after ${timestamp(asOf)} is left out.` : ''}`;
+}
+
+const bodyInput = (query) => text({
+  value: query.get('loose_text') ?? query.get('text'), 'aria-label': 'Text in the body',
+  placeholder: 'Text in the body, in any letter case', 'data-filter': true,
+});
 const anyOf = (values, chosen) => choice([...new Set(['', ...values, chosen])].map((s) => [s, s.replaceAll('_', ' ') || 'any']), chosen);
 
 function readFilter(inputs) {
@@ -29,14 +58,14 @@ function readFilter(inputs) {
 // filterForm creates the form's fields and fills them from a URL query. read() returns the filter that they hold.
 export function filterForm(query, ...buttons) {
   const initial = (name) => query.getAll(name).join(' ');
-  const inputs = { text: bodyInput(initial('text')) };
+  const inputs = { loose_text: bodyInput(query) };
   const fields = conditions.map(([name, label, detail]) => {
     inputs[name] = name === 'state' ? anyOf(states, initial(name)) : text({ value: initial(name) });
     return field(label, inputs[name], detail);
   });
   return {
     nodes: [
-      el('div', { class: 'tools' }, inputs.text, buttons),
+      el('div', { class: 'tools' }, inputs.loose_text, buttons),
       el('details', { open: conditions.some(([name]) => initial(name)) }, el('summary', {}, 'More conditions'), el('div', { class: 'grid' }, fields)),
     ],
     read: () => readFilter(inputs),
@@ -47,10 +76,10 @@ export function filterForm(query, ...buttons) {
 export function historyForm(query, ...buttons) {
   const initial = (name) => query.getAll(name).join(' ');
   const time = (name) => el('input', { type: 'datetime-local', step: 1, max: '9999-12-31T23:59:59', value: timestamp(initial(name)).replace(' ', 'T') });
-  const inputs = { text: bodyInput(initial('text')), id: text({ value: initial('id') }), from: time('from'), until: time('until'), outcome: anyOf(outcomes, initial('outcome')) };
+  const inputs = { loose_text: bodyInput(query), id: text({ value: initial('id') }), from: time('from'), until: time('until'), outcome: anyOf(outcomes, initial('outcome')) };
   return {
     nodes: [
-      el('div', { class: 'tools' }, inputs.text, buttons),
+      el('div', { class: 'tools' }, inputs.loose_text, buttons),
       el('div', { class: 'grid' }, field('IDs', inputs.id), field('Finished from', inputs.from), field('Finished before', inputs.until), field('Outcome', inputs.outcome)),
     ],
     read: () => readFilter(inputs),

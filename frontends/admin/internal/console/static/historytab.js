@@ -1,14 +1,13 @@
 // The History tab searches the messages that a queue has finished, and replays or erases them.
 
 import { request, path } from './api.js';
-import { confirmDiscards } from './discards.js';
 import { el, setText } from './dom.js';
-import { button, code, field, link, queueHash, reason, text } from './components.js';
-import { dialog, withWarning } from './dialog.js';
-import { filterFlags, historyForm } from './filter.js';
-import { message, previewText, searchTab, selectableRow } from './messagestab.js';
-import { runTask } from './selection.js';
-import { active, failures, taken } from './taskstab.js';
+import { button, code, link, queueHash, text } from './components.js';
+import { dialog } from './dialog.js';
+import { historyForm } from './filter.js';
+import { message, previewText } from './messagestab.js';
+import { searchTab, selectableRow } from './searchtab.js';
+import { taskDialog } from './selection.js';
 import { exportDialog } from './transfer.js';
 import { bytes, cli, plural, timestamp } from './format.js';
 
@@ -25,13 +24,15 @@ export function historyTab(name, app, queue, query) {
     code(cli('queue set', [name], { history: '7d' })).node);
   const search = searchTab(name, app, queue, {
     title: 'History', at: 'history', fixed: { history: true, reverse: true }, noun, columns,
-    nothing: 'The history is empty. It gets an entry when a message is acknowledged, dead-lettered, expired or discarded.',
+    nothing: () => 'The history is empty. It gets an entry when a message is acknowledged, dead-lettered, expired or discarded.',
     total: (q) => historyOf(q).entries,
     fingerprint: (q) => JSON.stringify(historyOf(q)),
     makeRow: entryRow,
-    makeForm: ({ submit, selection, describe, refresh }) => historyForm(query, submit,
-      button('Export', () => exportDialog(name, { history: true, ...selection().filter }, describe())), button('Purge history', () => purge(queue, refresh))),
-    makeActions: (selection, refresh) => [button('Replay', () => replay(name, selection().filter, refresh)), button('Erase', () => erase(name, selection().filter, refresh))],
+    makeForm: (buttons, refresh) => historyForm(query, buttons, button('Purge history', () => purge(queue, refresh))),
+    exportAs: (filter) => exportDialog(name, filter, true),
+    makeActions: (selection, refresh) => ({
+      nodes: [button('Replay', () => replay(name, selection().filter)), button('Erase', () => erase(name, selection().filter, refresh))],
+    }),
   });
   const on = el('div', { class: 'stack cards' }, about, search.node);
   return { node: el('div', { class: 'stack' }, off, on), async poll(signal, q) {
@@ -49,56 +50,25 @@ export function historyTab(name, app, queue, query) {
 function entryRow(m) {
   const { at, outcome, by, attempts, content_dropped: dropped } = m.finished;
   const cells = [el('time', {}, timestamp(at)), outcome.replace('_', '-'), by ?? '', attempts];
-  return selectableRow(m.id, dropped ? 'content not kept' : previewText(m), cells, columns, () => message(null, m));
+  return selectableRow(m, dropped ? 'content not kept' : previewText(m), cells, columns, () => message(null, m));
 }
 
-// filterText describes a filter's conditions in the words of the search form.
-const filterText = ({ id, text: body, from, until, outcome }) => [
-  id && (id.length === 1 ? `ID ${id}` : `one of ${id.length} IDs`), body && `body contains "${body}"`,
-  from && `finished from ${timestamp(from)}`, until && `finished before ${timestamp(until)}`, outcome && `outcome ${outcome.join(' or ').replaceAll('_', '-')}`,
-].filter(Boolean).join('; ');
-
-function replay(name, chosen, refresh) {
+function replay(name, chosen) {
   // The broker has the same default, but the dialog must show every condition that applies.
-  const filter = chosen.id || chosen.outcome ? chosen : { ...chosen, outcome: ['acknowledged'] };
+  const filter = chosen.ref || chosen.id || chosen.outcome ? chosen : { ...chosen, outcome: ['acknowledged'] };
   const to = text({ required: true, value: name });
-  taskDialog(name, { filter }, refresh, {
-    verb: 'Replay', done: 'replayed', to,
+  taskDialog(name, { filter, history: true }, null, {
+    title: `Replay from the history of ${name}`, label: 'Replay entries', done: 'replayed', to,
     about: 'The messages are sent again with new IDs, so consumers process them again. The entries stay in the history.',
-    command: () => cli('queue replay', [name], { ...filterFlags(filter), to: to.value === name ? '' : to.value }),
+    command: (flags) => cli('queue replay', [name], { ...flags, to: to.value === name ? '' : to.value }),
   });
 }
 
-const erase = (name, filter, refresh) => taskDialog(name, { filter, delete: true }, refresh, {
-  verb: 'Erase', done: 'erased', about: 'An erased entry cannot be found or replayed. This cannot be undone.',
-  command: () => cli('queue rm-message', [name], { history: true, ...filterFlags(filter) }),
+const erase = (name, filter, refresh) => taskDialog(name, { filter, history: true, delete: true }, refresh, {
+  title: `Erase from the history of ${name}`, label: 'Erase entries', done: 'erased',
+  about: 'An erased entry cannot be found or replayed. This cannot be undone.',
+  command: (flags) => cli('queue rm-message', [name], { history: true, ...flags }),
 });
-
-// taskDialog confirms a task on the history with the result of its dry run. If given, to is the input for the destination.
-function taskDialog(name, options, refresh, { verb, done, about, to, command }) {
-  const tasks = path('queues', name, 'tasks');
-  const counted = el('strong', { role: 'status' }, 'Counting the entries…');
-  const preview = request('POST', tasks, { ...options, history: true, dry_run: true });
-  preview.then(({ matched, partial }) => setText(counted, `${partial ? 'At least ' : ''}${entries(matched)} will be ${done}.`), (err) => setText(counted, reason(err)));
-  dialog({
-    title: `${verb} from the history of ${name}`, about: [counted, `Filter: ${filterText(options.filter)}.`, about],
-    label: `${verb} entries`, danger: !to, fields: to ? [field('Destination queue', to)] : [], command,
-    async run() {
-      const { matched, partial } = await preview;
-      if (!matched && !partial) throw new Error('No entry matches.');
-      // The count keeps the task from taking more entries than the dialog has announced.
-      const body = { ...options, history: true, ...(!partial && { count: matched }), ...(to && { destination: to.value }) };
-      if (to) await confirmDiscards(tasks, body);
-      const task = await runTask(tasks, body);
-      if (!to) refresh();
-      const result = `${entries(taken(task))} ${done}`;
-      // The dialog closes even if the task has failed, because submitting it again would replay some entries twice.
-      const gaps = [task.failure && `the task failed: ${failures[task.failure]}`, task.skipped && `skipped ${entries(task.skipped)} without content`,
-        task.expired && `${entries(task.expired)} left the history during the task`].filter(Boolean).join('; ');
-      return active(task) ? [`${result} so far. `, link(queueHash(name, 'tasks'), 'Follow or cancel the task')] : withWarning(`${result}.`, gaps);
-    },
-  });
-}
 
 const purge = ({ name, now }, refresh) => dialog({
   title: `Purge the history of ${name}`, label: 'Purge entries', danger: true, typed: name,

@@ -38,7 +38,11 @@ export function queuePage(name, at = '', query, app) {
   const chosen = offered.find((p) => p.at === at) ?? offered[0];
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const findings = findingsPanel(queue);
-  const pauseButton = button('Pause delivery', () => pause(queue, () => { queue.reload?.(); app.refresh(); }));
+  const reload = () => {
+    queue.reload?.();
+    app.refresh();
+  };
+  const pauseButton = button('Pause delivery', () => pause(queue, reload));
   const part = chosen.open(name, app, queue, query);
   const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, offered.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
   const seen = {}; // a figure stays once it has appeared, to keep the page still
@@ -66,10 +70,10 @@ export function queuePage(name, at = '', query, app) {
     await findings.poll(signal).finally(() => part.poll?.(signal, q));
   }
   const actions = el('div', { class: 'tools needs-operator' },
-    button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
+    button('Publish message', () => sendDialog(name, queue.now?.kind, reload), 'main'),
     pauseButton,
     button('Move messages', () => moveDialog(name, !!queue.now?.dead_letter_sources)),
-    button('Purge', () => purge(queue, app.refresh)),
+    button('Purge', () => purge(queue, reload)),
     button('Delete queue', () => deleteQueue(queue)));
   return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
 }
@@ -117,6 +121,7 @@ function pause({ name, now }, refresh) {
     async run() {
       await request('POST', path('queues', name, verb));
       refresh();
+      return `${label}d delivery from ${name}.`;
     },
   });
 }
@@ -128,6 +133,7 @@ const deleteQueue = (queue, { name } = queue) => dialog({
   async run() {
     await request('DELETE', path('queues', name));
     navigate('#/queues');
+    return `Deleted the queue ${name}.`;
   },
 });
 

@@ -1,8 +1,8 @@
 // The Settings tab has a form for common queue settings and a read-only list of all settings.
 
-import { identity, request, path } from './api.js';
+import { get, identity, path, saveIf } from './api.js';
 import { confirmDiscards } from './discards.js';
-import { el, fill } from './dom.js';
+import { el, fill, setText } from './dom.js';
 import { choice, field, link, pairs, row, table, text } from './components.js';
 import { form, withWarning } from './dialog.js';
 import { cli, flatten, timestamp } from './format.js';
@@ -24,73 +24,125 @@ const edited = [
   { key: 'max_size', flag: 'max-size', label: 'Max size', detail: 'Total size of all messages, such as 4GiB, or unlimited.' },
   { key: 'shards', flag: 'shards', label: 'Shards', detail: 'Either all, or shard numbers such as 0,2; empty: shard 0.', optional: true },
   { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
+  {
+    key: 'content_dedup', flag: 'content-dedup', label: 'Content-based deduplication', options: [['false', 'off'], ['true', 'on']],
+    detail: 'A message without a deduplication ID gets a hash of its body as the ID.',
+  },
+  { key: 'tags', flag: 'tags', label: 'Tags', detail: 'One NAME=VALUE per line.', optional: true },
 ];
 
 export function settingsTab(name, app) {
-  const node = el('section', {}, el('h2', { class: 'hidden' }, 'Settings'));
+  const [above, editable, below] = [el('div'), el('div', { class: 'needs-operator' }), el('div')];
+  let editor;
   let drawn = '';
-  return { node, poll(_, q) {
-    // Redraw only if the queue or its policies changed, so that polling does not discard the user's edits.
-    const current = JSON.stringify([q.modified_at, q.created_at, q.effective_settings, Object.entries(q.origins ?? {}).sort(), Object.entries(q.overridden ?? {}).sort()]);
+  return { node: el('section', {}, el('h2', { class: 'hidden' }, 'Settings'), above, editable, below), poll(_, q) {
+    editor ??= edit(q, app);
+    if (!editable.firstChild) fill(editable, editor.node);
+    editor.update(q);
+    const sorted = (map) => Object.entries(map ?? {}).sort();
+    const current = JSON.stringify([q.modified_at, q.effective_settings, [q.origins, q.policies, q.overridden].map(sorted)]);
     if (drawn === current) return;
     drawn = current;
-    fill(node, el('h2', { class: 'hidden' }, 'Settings'), overridden(q), el('div', { class: 'needs-operator' }, edit(q, app)), inherited(q), all(q));
+    fill(above, overridden(q));
+    fill(below, inherited(q), all(q));
   } };
 }
 
 const valueAt = (settings, key) => key.split('.').reduce((v, part) => v?.[part], settings);
 
-// originOf returns "file", "explicit", "default" or "policy PATTERN". The entries of a map, such as the tags, share one
-// origin.
-const originOf = (q, key) => q.origins?.[key] ?? q.origins?.[key.split('.')[0]] ?? '';
+// entryFor looks up a setting in one of the queue's maps. The entries of a setting such as the tags share one key.
+const entryFor = (map, key) => map?.[key] ?? map?.[key.split('.')[0]];
 
-// policyOf returns the pattern of the policy that supplies a setting, or undefined if no policy does.
-const policyOf = (q, key) => originOf(q, key).match(/^policy (.*)/s)?.[1];
+// policyOf returns the name of the policy that supplies a setting, or undefined if no policy does.
+const policyOf = (q, key) => entryFor(q.policies, key);
 
-function edit(q, app) {
-  const inputs = edited.filter((e) => e.key !== 'shards' || app.node.ack).map((e) => {
-    const was = String(valueAt(q.effective_settings, e.key) ?? '');
-    if (e.options) return { ...e, was, input: choice(e.options, was) };
-    return { ...e, was, input: text({ value: was }) };
-  });
-  const tags = Object.entries(q.effective_settings.tags ?? {}).map((t) => t.join('=')).join('\n');
-  const tagged = el('textarea', { rows: 2, spellcheck: 'false' });
-  tagged.value = tags;
-  const changed = () => inputs.filter((e) => e.input.value !== e.was && (e.input.value || e.optional));
-  // Emptying a field removes the queue's own value, so that a policy or the default applies.
-  const unset = () => inputs.filter((e) => e.was && !e.input.value && !e.optional).map((e) => e.key);
-  function setting(key, label, input, detail = '') {
-    if (originOf(q, key) === 'file' || q.overridden?.[key]) {
-      return field(label, input, [el('span', { class: 'origin' }, 'Declared in the configuration file; a change here is temporary.'), ' ', detail]);
-    }
+// originOf returns "file", "explicit", "default" or "policy NAME".
+const originOf = (q, key) => (policyOf(q, key) ? `policy ${policyOf(q, key)}` : entryFor(q.origins, key) ?? '');
+
+function storedText({ effective_settings: settings }, key) {
+  if (key === 'tags') return Object.entries(settings.tags ?? {}).map((t) => t.join('=')).sort().join('\n');
+  return String(valueAt(settings, key) ?? (key === 'content_dedup' ? false : ''));
+}
+
+// settingField creates the field of one setting. It follows the queue's value, "was", until the user edits it.
+function settingField(setting) {
+  const { key, label, detail, options } = setting;
+  const plain = () => (key === 'tags' ? el('textarea', { rows: 2, spellcheck: 'false' }) : text());
+  const input = options ? choice(options) : plain();
+  const origin = el('span', { class: 'origin' });
+  const conflict = el('strong', { class: 'origin', role: 'status' });
+  const self = { ...setting, input, was: input.value, node: field(label, input, [conflict, ' ', origin, ' ', detail]) };
+  self.isEdited = () => input.value !== self.was;
+  // update reports whether the queue's value has changed under the user's edit.
+  self.update = (q) => {
+    const stored = storedText(q, key);
+    const changed = stored !== self.was;
+    if (changed && !self.isEdited()) input.value = stored;
+    self.was = stored;
+    if (!self.isEdited()) setText(conflict, '');
+    else if (changed) setText(conflict, `Someone else has changed this to ${stored || 'nothing'}.`);
     const policy = policyOf(q, key);
-    return field(label, input, policy ? [el('span', { class: 'origin' }, 'From policy ', el('code', {}, policy)), ' ', detail] : detail);
-  }
-  return form({
+    const declared = originOf(q, key) === 'file' || q.overridden?.[key];
+    if (declared) setText(origin, 'Declared in the configuration file; a change here is temporary.');
+    else setText(origin, policy ? `From policy ${policy}.` : '');
+    return changed && self.isEdited();
+  };
+  return self;
+}
+
+// edit creates the form. Its update(q) shows the queue's current settings in the fields that the user has not edited.
+function edit({ name, kind }, app) {
+  const applies = { shards: !!app.node.ack, content_dedup: kind === 'fifo' };
+  const fields = edited.filter((e) => applies[e.key] ?? true).map(settingField);
+  const changed = () => fields.filter((e) => e.isEdited() && (e.input.value || e.optional));
+  // Emptying a field removes the queue's own value, so that a policy or the default applies.
+  const unset = () => fields.filter((e) => e.was && !e.input.value && !e.optional).map((e) => e.key);
+  let latest; // the queue's version
+  let version; // the version that a change is based on
+  // If someone else changes a setting that the user has edited, the version stays behind until the broker has refused it.
+  let conflict = false;
+  const node = form({
     label: 'Save',
-    fields: [el('div', { class: 'grid' }, inputs.map((e) => setting(e.key, e.label, e.input, e.detail)), setting('tags', 'Tags', tagged, 'One NAME=VALUE per line.'))],
+    fields: [el('div', { class: 'grid' }, fields.map((e) => e.node))],
     command() {
-      const flags = Object.fromEntries(changed().map((e) => [e.flag, e.input.value || null]));
+      const flags = Object.fromEntries(changed().map((e) => [e.flag, e.input.value.trim() || null]));
       if (unset().length) flags.unset = unset().join(',');
-      if (tagged.value !== tags) flags.tags = tagged.value.trim() ? pairs(tagged.value).map((p) => p.join('=')) : null;
-      return Object.keys(flags).length ? cli('queue set', [q.name], flags) : '';
+      if (flags.tags) flags.tags = pairs(flags.tags).map((p) => p.join('='));
+      return Object.keys(flags).length ? cli('queue set', [name], flags) : '';
     },
     async run() {
       const next = unset().length ? { unset: unset() } : {};
-      for (const e of changed()) {
-        const { value } = e.input;
-        const [outer, inner] = e.key.split('.');
+      for (const { key, input: { value } } of changed()) {
+        const [outer, inner] = key.split('.');
         if (inner) next[outer] = { ...next[outer], [inner]: value };
-        else next[outer] = value;
+        else if (key === 'tags') next.tags = Object.fromEntries(pairs(value));
+        else next[outer] = key === 'content_dedup' ? value === 'true' : value;
       }
-      if (tagged.value !== tags) next.tags = Object.fromEntries(pairs(tagged.value));
       if (!Object.keys(next).length) return 'No setting was changed.';
-      await confirmDiscards(path('queues', q.name), next);
-      const { warning } = await request('PATCH', path('queues', q.name), next);
-      app.refresh();
-      return withWarning(`Saved the settings of ${q.name}.`, warning);
+      await confirmDiscards(path('queues', name), next);
+      try {
+        const { warning } = await saveIf('PATCH', path('queues', name), version, next);
+        for (const e of fields) e.was = e.input.value;
+        return withWarning(`Saved the settings of ${name}.`, warning);
+      } catch (err) {
+        if (err.code !== 'definition_changed') throw err;
+        update(await get(path('queues', name)));
+        conflict = false;
+        version = latest;
+        throw new Error('Nothing was saved, because someone else has changed the queue. Check the form, and save again.');
+      } finally {
+        app.refresh();
+      }
     },
   });
+  function update(q) {
+    for (const e of fields) conflict = e.update(q) || conflict;
+    conflict &&= fields.some((e) => e.isEdited());
+    latest = q.version;
+    if (!conflict) version = latest;
+    node.dispatchEvent(new Event('change')); // the CLI equivalent may differ now
+  }
+  return { node, update };
 }
 
 // overridden warns about the settings that differ from the configuration file.

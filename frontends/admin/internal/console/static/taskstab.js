@@ -2,10 +2,10 @@
 
 import { request, get, path } from './api.js';
 import { confirmDiscards } from './discards.js';
-import { el, set, sync } from './dom.js';
-import { button, choice, empty, field, problem, queueHash, queueLink, row, table, text } from './components.js';
-import { dialog, navigate, notice } from './dialog.js';
-import { age, cli, count } from './format.js';
+import { el, fill, set, sync } from './dom.js';
+import { button, choice, empty, field, queueHash, queueLink, reason, row, table, text } from './components.js';
+import { dialog, navigate } from './dialog.js';
+import { age, cli, count, plural } from './format.js';
 
 const columns = ['Started', 'Action', 'State', 'Progress', '#Messages', ''];
 export const active = (task) => task.state === 'running' || task.state === 'cancelling';
@@ -19,31 +19,31 @@ export const failures = {
 export function tasksTab(name, app) {
   const list = table('Tasks', columns);
   const none = empty('No tasks for this queue. ', button('Move messages', () => moveDialog(name), 'plain needs-operator'));
-  const failed = problem();
   return {
-    node: el('section', {}, el('h2', { class: 'hidden' }, 'Tasks'), failed.node, list.node, none),
+    node: el('section', {}, el('h2', { class: 'hidden' }, 'Tasks'), list.node, none),
     async poll(signal) {
       const { tasks } = await get(path('queues', name, 'tasks'), {}, signal);
       list.node.hidden = !tasks.length;
       none.hidden = !list.node.hidden;
-      sync(list.body, tasks, (m) => m.id, (m) => taskRow(name, m, app, failed));
+      sync(list.body, tasks, (m) => m.id, (m) => taskRow(name, m, app));
     },
   };
 }
 
-function taskRow(queue, m, app, failed) {
+const cancelDialog = (queue, task, refresh) => dialog({
+  title: 'Cancel the task', about: 'The task stops. What it has done so far is not undone.', label: 'Stop the task',
+  command: () => cli('task cancel', [queue, task.id]),
+  async run() {
+    const progress = await request('DELETE', path('queues', queue, 'tasks', task.id));
+    refresh();
+    const done = { delete: 'deleted', replay: 'replayed' }[task.action] ?? 'moved';
+    return `Task canceled; it has ${done} ${plural(taken(progress), 'message')}.`;
+  },
+});
+
+function taskRow(queue, m, app) {
   const bar = el('progress', { 'aria-label': 'Progress' });
-  const cancel = button('Cancel', async () => {
-    cancel.disabled = true;
-    try {
-      const progress = await request('DELETE', path('queues', queue, 'tasks', m.id));
-      notice(`Task canceled; ${count(taken(progress))} messages were ${{ delete: 'deleted', replay: 'replayed' }[m.action] ?? 'moved'}. CLI equivalent: ${cli('task cancel', [queue, m.id])}`);
-      app.refresh();
-    } catch (err) {
-      cancel.disabled = false;
-      failed.setText(err);
-    }
-  }, 'needs-operator');
+  const cancel = button('Cancel', () => cancelDialog(queue, m, app.refresh), 'needs-operator');
   const action = m.history && m.action === 'delete' ? 'erase from the history' : m.action;
   const r = row(['', m.destination ? el('span', {}, `${action} to `, queueLink(m.destination)) : action, '', bar, '', cancel], columns);
   return { node: r.node, update(next) {
@@ -59,28 +59,69 @@ function taskRow(queue, m, app, failed) {
   } };
 }
 
-// moveDialog opens the dialog that starts a move task. If the "back" argument is true, the dialog preselects moving the
-// messages back to their source queues.
-export function moveDialog(name, back = false) {
-  const way = choice([['to', 'Another queue'], ['back', 'Source queues (redrive)']], back ? 'back' : 'to');
+// amount formats a number of messages, or of the entries of a history.
+export const amount = (n, history) => (history ? plural(n, 'entry', 'entries') : plural(n, 'message'));
+
+export const dryRun = (queue, task) => request('POST', path('queues', queue, 'tasks'), { ...task, dry_run: true });
+
+// countLine creates the line of a dialog that says how many things(n) "will be" done. load() returns the result of a dry
+// run. counted() then gets the number, or Infinity if it is only a lower bound, and the time of the count.
+export function countLine(load, things, done, counted) {
+  const line = el('strong', { role: 'status' });
+  async function recount() {
+    fill(line, 'Counting…');
+    try {
+      const { matched, partial, skipped = 0, as_of: asOf } = await load();
+      fill(line, partial && 'At least ', `${things(matched - skipped)} will be ${done}.`,
+        skipped > 0 && ` ${things(skipped)} without a source queue will stay.`);
+      counted?.(partial ? Infinity : matched - skipped, asOf);
+      line.closest('dialog')?.querySelector('form').dispatchEvent(new Event('change')); // the form may be ready now
+    } catch (err) {
+      fill(line, `The count failed: ${reason(err)}. `, button('Count again', recount, 'plain'));
+    }
+  }
+  recount();
+  return line;
+}
+
+// moveDialog opens the dialog that moves the ready messages. It offers to return them to their source queues only if
+// the queue holds dead letters, or if "back" is true, which also preselects that.
+export async function moveDialog(name, back = false) {
+  const tasks = path('queues', name, 'tasks');
+  const way = choice([['to', 'Another queue']]);
   const to = text();
   const rate = el('input', { type: 'number', min: 0, max: 500, value: 0 });
   const target = field('Queue', to);
+  const limits = {}; // for each way, the number of messages that the dialog has announced
+  const line = (key, load) => countLine(load, (n) => plural(n, 'ready message'), 'moved', (n) => { limits[key] = n; });
+  const countReady = () => get(path('queues', name))
+    .then(({ kind, stats }) => ({ matched: stats.ready + (kind === 'fifo' ? 0 : stats.blocked ?? 0), partial: stats.partial }));
+  const counted = { to: line('to', countReady), back: el('span') };
   const flags = () => ({ rate: rate.value === '0' ? '' : rate.value });
   dialog({
-    title: `Move messages out of ${name}`, about: 'Ready messages are moved in the background and enqueued as new messages. The task continues if you close this page.',
-    label: 'Start', fields: [field('Destination', way), target, field('Rate limit (msg/s)', rate, 'Up to 500; 0: no limit.')],
+    title: `Move messages out of ${name}`, label: 'Start',
+    about: [[counted.to, counted.back], 'Ready messages are moved in the background and enqueued as new messages. The task continues if you close this page.'],
+    fields: [field('Destination', way), target, field('Rate limit (msg/s)', rate, 'Up to 500; 0: no limit.')],
     command() {
-      target.hidden = way.value === 'back';
-      to.required = !target.hidden;
+      target.hidden = counted.to.hidden = way.value === 'back';
+      to.required = counted.back.hidden = !target.hidden;
       if (target.hidden) return cli('queue redrive', [name], flags());
       return to.value && cli('queue move', [name, to.value], flags());
     },
+    ready: () => limits[way.value] > 0,
     async run() {
+      const limit = limits[way.value];
       const task = { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
-      await confirmDiscards(path('queues', name, 'tasks'), task);
-      await request('POST', path('queues', name, 'tasks'), task);
+      if (limit < Infinity) task.count = limit;
+      await confirmDiscards(tasks, task);
+      await request('POST', tasks, task);
       navigate(queueHash(name, 'tasks'));
+      return `Started moving messages from ${name} to ${task.destination ?? 'their source queues'}.`;
     },
   });
+  const hasDeadLetters = () => get(path('queues', name, 'failures')).then((page) => page.failures.some((g) => g.source), () => false);
+  if (!back && !await hasDeadLetters()) return;
+  counted.back.append(line('back', () => dryRun(name, {})));
+  way.add(new Option('Source queues (redrive)', 'back', false, back));
+  way.dispatchEvent(new Event('change', { bubbles: true }));
 }

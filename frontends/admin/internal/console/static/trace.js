@@ -5,7 +5,8 @@ import { el, setText } from './dom.js';
 import { button, code, link, problem, row, table, text } from './components.js';
 import { bytes, cli, count, plural, timestamp } from './format.js';
 
-const maxRows = 200; // only the newest events are kept
+const maxRows = 200; // only the newest matches are shown
+const maxRecent = 5000; // events that are kept for a later filter, whether or not they match the current one
 const maxFollowed = 10_000; // message IDs that a filter remembers
 const drawInterval = 200; // milliseconds
 const retryInterval = 1000;
@@ -32,29 +33,30 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
   const failed = problem();
   const events = table('Trace', columns);
   let running = null; // the AbortController of the current trace
-  let pending = []; // entries that are not drawn yet
+  let recent = [];
+  let pending = []; // matches that are not drawn yet
   let matches = eventFilter('');
   let missed = 0;
   const toggle = button(label, () => (running ? running.abort() : run()), 'main needs-operator');
 
   function add(entry) {
+    if (recent.push(entry) > maxRecent) recent.shift();
     if (matches(entry) && pending.push(entry) > maxRows) pending.shift();
   }
   function draw() {
     for (const entry of pending) {
       const tr = entry.cells ? row(entry.cells, columns).node
         : el('tr', {}, el('td', { colspan: columns.length }, el('p', { class: 'warning' }, entry.notice)));
-      tr.entry = entry;
       events.body.prepend(tr);
     }
     pending = [];
-    const hidden = [...events.body.children].filter((tr) => tr.hidden);
-    while (events.body.children.length > maxRows) (hidden.pop() ?? events.body.lastChild).remove();
+    while (events.body.children.length > maxRows) events.body.lastChild.remove();
   }
   function setFilter(wanted) {
-    draw();
     matches = eventFilter(wanted);
-    for (const tr of [...events.body.children].reverse()) tr.hidden = !matches(tr.entry);
+    pending = recent.filter(matches).slice(-maxRows);
+    events.body.replaceChildren();
+    draw();
   }
   const say = (state) => setText(status, missed ? `${state} ${plural(missed, 'event')} missed.` : state);
 
@@ -96,6 +98,7 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
     const timer = setInterval(draw, drawInterval);
     running = new AbortController();
     missed = 0;
+    recent = [];
     events.body.replaceChildren();
     failed.setText(null);
     setText(toggle, 'Stop');

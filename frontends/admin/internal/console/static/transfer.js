@@ -3,8 +3,9 @@
 import { APIError, get, path, request } from './api.js';
 import { el, setText } from './dom.js';
 import { field, reason } from './components.js';
-import { dialog } from './dialog.js';
-import { filterFlags } from './filter.js';
+import { dialog, withWarning } from './dialog.js';
+import { filterFlags, filterText } from './filter.js';
+import { amount, countLine, dryRun } from './taskstab.js';
 import { cli, plural } from './format.js';
 
 const linesPerRequest = 1000;
@@ -13,29 +14,35 @@ const bytesPerRequest = 1 << 20;
 // progressLine creates the status line of a dialog. The dialog was canceled once the line is no longer connected.
 const progressLine = () => el('p', { role: 'status', class: 'about' });
 
-// exportDialog downloads the messages that match a filter. It saves nothing unless it has read them all.
-export function exportDialog(name, filter, what) {
+// saveFile lets the browser download a file with the given parts of a Blob.
+export function saveFile(name, parts) {
+  const href = URL.createObjectURL(new Blob(parts, { type: 'application/octet-stream' }));
+  el('a', { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+// exportDialog downloads the messages, or the entries of the history, that match a filter. It saves nothing unless it
+// has read them all.
+export function exportDialog(name, filter, history) {
   const progress = progressLine();
-  const rest = filter.history ? 'The entries stay in the history.' : 'The messages stay in the queue. Expired messages are left out unless you search for that state.';
+  const rest = history ? 'The entries stay in the history.' : 'The messages stay in the queue. Expired messages are left out unless you search for that state.';
+  const counted = countLine(() => dryRun(name, { filter, history, delete: true }), (n) => amount(n, history), 'exported');
   dialog({
-    title: `Export from ${name}`, about: `Downloads ${what} with all properties. ${rest}`,
-    label: 'Download', fields: [progress], cancelable: true,
-    command: () => `${cli('queue export', [name], filterFlags(filter))} > messages.jsonl`,
+    title: `Export from ${name}`, label: 'Download', fields: [progress], cancelable: true,
+    about: [counted, filterText(filter), rest],
+    command: () => `${cli('queue export', [name], { history, ...filterFlags(filter) })} > messages.jsonl`,
     async run() {
       const parts = [];
       let [found, damaged] = [0, 0];
       for (let page = { next: '' }; page.next !== undefined;) {
-        page = await get(path('queues', name, 'export'), { ...filter, after: page.next, limit: linesPerRequest });
+        page = await get(path('queues', name, 'export'), { ...filter, history, after: page.next, limit: linesPerRequest });
         if (!progress.isConnected) return '';
         damaged += page.damaged ?? 0;
         parts.push(new Blob(page.messages.map((m) => `${JSON.stringify(m)}\n`)));
         setText(progress, `${plural(found += page.messages.length, 'message')} read`);
       }
-      const href = URL.createObjectURL(new Blob(parts, { type: 'application/x-ndjson' }));
-      el('a', { href, download: `${name}.jsonl` }).click();
-      setTimeout(() => URL.revokeObjectURL(href), 60_000);
-      if (damaged) throw new Error(`Exported ${plural(found, 'message')}, but skipped ${plural(damaged, 'damaged message')}.`);
-      return `Exported ${plural(found, 'message')}.`;
+      saveFile(`${name}.jsonl`, parts);
+      return withWarning(`Exported ${amount(found, history)}.`, damaged && `skipped ${plural(damaged, 'damaged message')}`);
     },
   });
 }

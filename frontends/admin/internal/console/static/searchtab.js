@@ -1,0 +1,208 @@
+// The list that the Messages and History tabs share. It searches, shows the matches in pages, and holds the selection.
+
+import { get, path, queryString } from './api.js';
+import { el, fill, set, setText } from './dom.js';
+import { button, empty, problem, queueHash, reason, row, table } from './components.js';
+import { refFilter } from './filter.js';
+import { count, plural } from './format.js';
+
+const perPage = 20;
+
+// searchTab is a tab that searches a queue or its history, and lets the user select what it finds.
+//   - at is the tab's part of the URL, and fixed holds the parameters that every search request has.
+//   - noun is the singular and plural for what is listed.
+//   - total(q), fingerprint(q) and nothing(q) take the queue. The list is out of date once the fingerprint has changed,
+//     and nothing returns the text for an empty list.
+//   - makeRow returns a selectableRow with an optional update(), and makeForm a form as in filter.js.
+//   - exportAs(filter) opens the dialog of the Export button.
+//   - makeActions returns the nodes of the actions, and an optional update(messages) that gets the selected messages.
+export function searchTab(name, app, queue, options) {
+  const { title, at, fixed, noun, columns, nothing, total, fingerprint, makeRow, makeForm, exportAs, makeActions } = options;
+  const list = table(title, columns);
+  const none = empty();
+  const failed = problem();
+  const stale = el('p', { class: 'stale' });
+  const edited = el('p', { class: 'stale' }, 'The conditions have been edited. Press Search to apply them.');
+  const status = el('span', { role: 'status' });
+  const bar = el('progress', { 'aria-label': 'Search progress' });
+  const cancel = button('Cancel', () => search.stop.abort());
+  const resume = button('Continue the search', () => find());
+  const range = el('span');
+  const previous = button('Previous', () => turn(-perPage));
+  const next = button('Next', () => turn(perPage));
+  const exportButton = button('Export', () => exportAs(selection().filter ?? matches()));
+  const form = makeForm([el('button', { type: 'submit', class: 'main' }, 'Search'), exportButton], refresh);
+  const selectAll = button('', () => select(matches()), 'plain');
+  const chosen = el('span');
+  const actions = makeActions(selection, () => { select(null); refresh(); });
+  const selected = el('div', { class: 'selection tools' },
+    chosen, actions.nodes, button('Clear the selection', () => select(null), 'plain'));
+  let filter = form.read();
+  let search = { rows: [], first: 0 }; // the latest search; its cursor is undefined once it is complete
+  let leave; // the signal that the user has left the page
+  let seen; // the queue's counters when the search began; if they change, the list is out of date
+  // The selection is either the ticked messages by ref, or the filter for all matches. Only the user adds to it.
+  const ticked = new Map();
+  let all = null;
+
+  const filtered = () => Object.keys(filter).length > 0;
+  const isEdited = () => JSON.stringify(form.read()) !== JSON.stringify(filter);
+  const shown = () => search.rows.slice(search.first, search.first + perPage);
+  const matches = () => ({ ...filter, as_of: search.asOf });
+
+  function selection() {
+    return { filter: ticked.size ? refFilter([...ticked.values()]) : all };
+  }
+  function select(everything) {
+    ticked.clear();
+    all = everything;
+    draw();
+  }
+  function tick() {
+    all = null; // unticking one of all matches leaves the rest of the page
+    for (const { box, message } of shown()) {
+      if (box.checked) ticked.set(message.ref, message);
+      else ticked.delete(message.ref);
+    }
+    draw();
+  }
+
+  // find continues the search until the current page is full, and shows the matches as they arrive.
+  async function find(s = search) {
+    const goal = s.first + perPage;
+    s.stop = new AbortController();
+    Object.assign(s, { running: true, error: null });
+    draw();
+    try {
+      while (s.cursor !== undefined && s.rows.length < goal) {
+        const query = { ...(all ?? filter), ...fixed, after: s.cursor, limit: goal - s.rows.length };
+        const page = await get(path('queues', name, 'messages'), query, AbortSignal.any([leave, s.stop.signal]));
+        if (s !== search) return;
+        const rows = page.messages.map((m) => makeRow(m, refresh));
+        list.body.append(...rows.map((r) => r.node));
+        s.rows.push(...rows);
+        s.cursor = page.next;
+        s.asOf = page.as_of;
+        s.examined += page.examined ?? 0;
+        s.damaged += page.damaged ?? 0;
+        draw();
+      }
+    } catch (err) {
+      if (err.name !== 'AbortError') s.error = err.status === 400 ? err : new Error(`The search is incomplete: ${reason(err)}`);
+    }
+    s.running = false;
+    if (s === search && s.first && s.first === s.rows.length && s.cursor === undefined) turn(-perPage);
+    draw();
+  }
+
+  function turn(by) {
+    for (const r of shown()) r.fold();
+    search.first += by;
+    fill(list.body, shown().map((r) => r.node));
+    find();
+  }
+
+  function draw() {
+    if (!leave) return; // the queue has not loaded yet
+    const { rows, running, cursor, examined, damaged, error } = search;
+    const size = Math.max(total(queue.now), examined);
+    const complete = cursor === undefined;
+    const progress = complete ? `all ${plural(examined, ...noun)}` : `${count(examined)} of ${plural(size, ...noun)}`;
+    const found = `${plural(rows.length, 'match', 'matches')} in ${progress}${complete || running ? '' : ' examined so far'}.`;
+    setText(status, filtered() && (examined || !error) ? found : '');
+    set(bar, 'max', Math.max(size, 1));
+    set(bar, 'value', examined);
+    bar.hidden = cancel.hidden = !running || !filtered();
+    failed.setText(error ?? (damaged ? new Error(`Skipped ${plural(damaged, 'damaged message')}, which cannot be read.`) : null));
+    list.node.hidden = !shown().length;
+    none.hidden = rows.length > 0 || !complete || filtered() || damaged > 0;
+    setText(none, nothing(queue.now));
+    drawPages(complete ? rows.length : size, complete || !filtered());
+    drawSelection();
+    for (const r of shown()) r.update?.();
+  }
+
+  // drawPages shows where the page is in the list. The size of a search's result is known only once it is complete.
+  function drawPages(size, known) {
+    const { rows, first, running, cursor, examined, error } = search;
+    const end = first + shown().length;
+    const of = known ? plural(size, ...noun) : `at least ${plural(rows.length, ...noun)}`;
+    setText(range, end > first ? `${count(first + 1)}–${count(end)} of ${of}` : '');
+    const unfinished = cursor !== undefined && end < first + perPage;
+    const last = unfinished || (cursor === undefined && end === rows.length);
+    resume.hidden = running || !unfinished || (error?.status === 400 && !examined);
+    previous.hidden = next.hidden = !first && last;
+    previous.disabled = running || !first;
+    next.disabled = running || last;
+  }
+
+  function drawSelection() {
+    edited.hidden = !isEdited();
+    if (isEdited()) all = null;
+    const everything = `all ${filtered() ? 'matching ' : ''}${noun[1]}`;
+    const elsewhere = ticked.size - shown().filter((r) => ticked.has(r.message.ref)).length;
+    const some = plural(ticked.size, ...noun.map((word) => `selected ${word}`));
+    setText(chosen, `With ${all ? everything : some}${elsewhere ? ` (${count(elsewhere)} not on this page)` : ''}:`);
+    setText(selectAll, `Select ${everything}`);
+    selectAll.hidden = !!all || isEdited() || !search.rows.length;
+    selected.hidden = !all && !ticked.size;
+    exportButton.disabled = !ticked.size && (isEdited() || !search.asOf);
+    for (const r of shown()) r.box.checked = !!all || ticked.has(r.message.ref);
+    actions.update?.(all ? search.rows.map((r) => r.message) : [...ticked.values()]);
+  }
+
+  function restart() {
+    search.stop?.abort();
+    search = { rows: [], first: 0, cursor: '', examined: 0, damaged: 0 };
+    all = null; // the new list may have more matches
+    seen = fingerprint(queue.now);
+    fill(list.body);
+    fill(stale);
+    return find();
+  }
+  function refresh() {
+    seen = undefined;
+    app.refresh();
+  }
+  function submit(e) {
+    e.preventDefault();
+    filter = form.read();
+    ticked.clear();
+    history.replaceState(null, '', queueHash(name, at) + queryString(filter));
+    if (leave) restart();
+  }
+  queue.reload = refresh;
+  list.body.addEventListener('change', tick);
+  return {
+    node: el('section', {}, el('h2', { class: 'hidden' }, title),
+      el('form', { role: 'search', onsubmit: submit, oninput: draw }, form.nodes), edited,
+      el('p', { class: 'tools' }, status, bar, cancel, selectAll), failed.node, stale, selected, list.node, none,
+      el('p', { class: 'pages' }, range, previous, next, resume)),
+    async poll(signal, q) {
+      leave = signal;
+      const changed = seen !== fingerprint(q);
+      if (!total(q) && !q.stats.partial) ticked.clear(); // the ticked messages are gone
+      // Refresh automatically only if the list is empty, so rows do not move while the user reads them.
+      if (seen === undefined || (changed && !filtered() && !search.rows.length && !search.running)) {
+        const loaded = restart();
+        if (!filtered()) await loaded; // a search may take long, and shows its own progress
+      } else if (changed && !stale.firstChild) fill(stale, 'The queue has changed. ', button('Refresh', refresh, 'plain'));
+      draw();
+    },
+  };
+}
+
+// selectableRow creates the row of a message. Its first cell has a check box, and a button that unfolds makeDetails().
+export function selectableRow(message, preview, cells, columns, makeDetails) {
+  let details = null;
+  function unfold(wanted) {
+    details?.remove();
+    details = wanted ? el('tr', { class: 'details' }, el('td', { colspan: columns.length }, makeDetails())) : null;
+    if (details) r.node.after(details);
+    set(open, 'aria-expanded', String(wanted));
+  }
+  const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick: () => unfold(!details) }, preview);
+  const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${message.id}` });
+  const r = row([el('div', { class: 'pick' }, box, open), ...cells], columns);
+  return { ...r, message, box, fold: () => unfold(false) };
+}
