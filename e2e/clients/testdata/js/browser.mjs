@@ -21,7 +21,8 @@ export const expectStatus = (...statuses) => expectedErrors.push((m) => statuses
 export const browser = await chromium.launch({ executablePath: process.argv[2], args: ["--no-sandbox"] });
 export const context = await browser.newContext({ viewport: { width: 1280, height: 900 } });
 export const page = await context.newPage();
-page.setDefaultTimeout(1000 * Number(process.env.LEASEMQ_BROWSER_SECONDS ?? 120));
+const timeout = 1000 * Number(process.env.LEASEMQ_BROWSER_SECONDS ?? 120);
+page.setDefaultTimeout(timeout);
 page.on("pageerror", (err) => failures.push(`exception: ${err.stack}`));
 page.on("console", (m) => m.type() === "error" && !expectedErrors.some((expected) => expected(m)) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
@@ -55,7 +56,11 @@ export async function api(path, request, method = request ? "POST" : "GET") {
 //   - fail(): answers it with an error instead.
 export async function holdChange(accepts = () => true) {
   let hold;
-  const held = new Promise((resolve) => { hold = resolve; });
+  const held = new Promise((resolve, reject) => {
+    hold = resolve;
+    setTimeout(reject, timeout, new Error("the page has sent no change")).unref();
+  });
+  held.catch(() => {}); // only a caller that waits for the change fails
   let taken = false;
   await page.route("**/api/v1/**", (route) => {
     if (taken || route.request().method() === "GET" || !accepts(route.request())) return route.fallback();

@@ -58,6 +58,7 @@ async function checkFailover() {
   const dead = page.getByRole("row").filter({ has: page.getByText(primary, { exact: true }) });
   await dead.locator('[data-label="Role"]', { hasText: "unreachable" }).waitFor();
   assert.deepEqual(await handoverChoices(), ["none: no standby is reachable"]);
+  await page.locator("#node", { hasText: standby }).waitFor();
   await accessible("a cluster with a dead node");
   step("the dead node is unreachable");
 

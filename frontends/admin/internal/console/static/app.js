@@ -121,7 +121,8 @@ async function loop() {
         show();
         continue;
       }
-      if (offlineSince || began - describedAt > describeInterval) await describe(page.end.signal);
+      const switched = node.cluster && node.cluster.node !== node.name; // by a load balancer
+      if (offlineSince || switched || began - describedAt > describeInterval) await describe(page.end.signal);
       if (page.poll) await page.poll(page.end.signal);
       else await get('node', {}, page.end.signal); // notices a lost connection or a new need to log in
       offlineSince = null;
