@@ -180,6 +180,16 @@ func TestDeletionSharesItsLimitBetweenPartitions(t *testing.T) {
 	f.wantStored("q", 0, 0, 0)
 }
 
+func TestRefNamesAMessageOfOnePartition(t *testing.T) {
+	f := newRedriveFixture(t, 2)
+	page, err := f.Client(0).Search(t.Context(), "dead", core.SearchOptions{Limit: 6})
+	f.must(err)
+	filter := inspect.Filter{Refs: []string{inspect.FormatRef(page.Messages[3].Receipt.Key())}}
+	f.startMove(2, core.MoveOptions{Source: "dead", Delete: true, Filter: filter})
+	f.awaitMove(2, "dead", core.MoveCompleted)
+	f.wantStored("dead", 2, 1, 2)
+}
+
 func TestShareThatStartsLateLeavesNewerMessages(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("dead", standard(0, 1))
