@@ -78,6 +78,7 @@ async function checkNoWidening() {
   await send("orders", ...Array.from({ length: 45 }, (_, i) => JSON.stringify({ orderId: 100 + i })));
   await open("orders");
   await says("1–20 of 45 messages");
+  await button("Select all messages").waitFor();
   await tick(":101}");
   assert.equal(await button("Redrive").count(), 0, "an ordinary message can be redriven");
   await button("Next").click();

@@ -32,11 +32,12 @@ export function searchTab(name, app, queue, options) {
   const next = button('Next', () => turn(perPage));
   const exportButton = button('Export', () => exportAs(selection().filter ?? matches()));
   const form = makeForm([el('button', { type: 'submit', class: 'main' }, 'Search'), exportButton], refresh);
-  const selectAll = button('', () => select(matches()), 'plain');
+  const selectAll = button('', () => select(matches()));
   const chosen = el('span');
   const actions = makeActions(selection, () => { select(null); refresh(); });
   const selected = el('div', { class: 'selection tools' },
     chosen, actions.nodes, button('Clear the selection', () => select(null), 'plain'));
+  const toolbar = el('div', { class: 'tools' }, selected, selectAll); // always there, so that a tick does not move the rows
   let filter = form.read();
   let search = { rows: [], first: 0 }; // the latest search; its cursor is undefined once it is complete
   let leave; // the signal that the user has left the page
@@ -144,7 +145,9 @@ export function searchTab(name, app, queue, options) {
     const some = plural(ticked.size, ...noun.map((word) => `selected ${word}`));
     setText(chosen, `With ${all ? everything : some}${elsewhere ? ` (${count(elsewhere)} not on this page)` : ''}:`);
     setText(selectAll, `Select ${everything}`);
-    selectAll.hidden = !!all || isEdited() || !search.rows.length;
+    selectAll.hidden = !!all || ticked.size > 0;
+    selectAll.disabled = isEdited();
+    toolbar.hidden = !search.rows.length && !ticked.size;
     selected.hidden = !all && !ticked.size;
     exportButton.disabled = !ticked.size && (isEdited() || !search.asOf);
     for (const r of shown()) r.box.checked = !!all || ticked.has(r.message.ref);
@@ -176,7 +179,7 @@ export function searchTab(name, app, queue, options) {
   return {
     node: el('section', {}, el('h2', { class: 'hidden' }, title),
       el('form', { role: 'search', onsubmit: submit, oninput: draw }, form.nodes), edited,
-      el('p', { class: 'tools' }, status, bar, cancel, selectAll), failed.node, stale, selected, list.node, none,
+      el('p', { class: 'tools' }, status, bar, cancel), failed.node, stale, toolbar, list.node, none,
       el('p', { class: 'pages' }, range, previous, next, resume)),
     async poll(signal, q) {
       leave = signal;
