@@ -86,6 +86,7 @@ func startKeycloak(t *testing.T, realm string) string {
 		"env", "JAVA_OPTS_APPEND=-XX:TieredStopAtLevel=1", program, "start", "--optimized", "--import-realm", "--cache=local",
 		"--http-enabled=true", "--http-host=" + host, "--http-port=" + port, "--hostname=http://" + address,
 	})
+	t.Cleanup(func() { server.Stop() }) // killing the script would leave its Java process running
 	err := harness.Eventually(5*time.Minute, func() (bool, error) {
 		server.RequireAlive()
 		return strings.Contains(server.Log.String(), "Listening on"), nil
