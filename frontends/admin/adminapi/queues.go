@@ -103,8 +103,9 @@ var DeleteQueue = Operation[None, None]{
 	Method: "DELETE", Path: "/api/v1/queues/{queue}",
 	Role: RoleOperator, Action: "queue.delete",
 	ID: "deleteQueue", Tag: "queues",
-	Summary:     "Delete a queue with its messages, history and bindings",
-	Description: "Deleting the internal queue of a persistent session also deletes the session.",
+	Summary: "Delete a queue with its messages, history and bindings",
+	Description: "Deleting the internal queue of a persistent session also deletes the session. " +
+		"An internal queue takes no if_version.",
 	Parameters: []Parameter{
 		queueName,
 		ifVersion,

@@ -53,6 +53,13 @@ async function checkQueues() {
   await loseRace("Add queue", () => bob("POST", "queues", { name: "orders" }), "already exists");
   assert.equal(await field("Name").inputValue(), "orders");
   await cancel();
+
+  await open("queues/orders");
+  await page.locator(".metrics div").first().waitFor();
+  await button("Delete queue").click();
+  await dialog.getByRole("textbox").fill("orders");
+  await loseRace("Delete", () => bob("PATCH", "queues/orders", { retention: "1d" }), "someone else has changed");
+  await cancel();
 }
 
 async function checkBindings() {
@@ -76,6 +83,10 @@ async function checkBindings() {
   await loseRace("Unbind", () => bind("n = 4"), "someone else has changed");
   await cancel();
   assert.deepEqual(await selectors(), ["n = 4"]);
+
+  await open("topics/retained?search=hall");
+  await button("Delete matching").click();
+  await noticed("Clear the search first");
 }
 
 async function checkSchedules() {

@@ -1,6 +1,6 @@
 // The queue page shows one queue's statistics and actions. Each tab has its own URL.
 
-import { canReadMessages, request, get, path } from './api.js';
+import { canReadMessages, request, get, path, saveIf } from './api.js';
 import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
@@ -126,12 +126,12 @@ function pause({ name, now }, refresh) {
   });
 }
 
-const deleteQueue = (queue, { name } = queue) => dialog({
+const deleteQueue = (queue, { name, now: shown } = queue) => dialog({
   title: `Delete ${name}`, about: `The queue, its messages${depthSuffix(queue)} and its bindings will be deleted.${historyWarning(queue)} This cannot be undone.`,
   label: 'Delete', danger: true, typed: name,
   command: () => cli('queue rm', [name]),
   async run() {
-    await request('DELETE', path('queues', name));
+    await saveIf('DELETE', path('queues', name), shown?.internal ? undefined : shown?.version);
     navigate('#/queues');
     return `Deleted the queue ${name}.`;
   },

@@ -120,7 +120,10 @@ function retainedTab(query, app) {
   const filter = list.input('filter', 'Topic filter', {
     placeholder: 'Filter, such as devices/#', 'data-filter': true, oninput: null, onchange: (e) => list.change({ filter: e.target.value }),
   });
-  const remove = button('Delete matching', () => confirmDelete(filter.value || '#', refresh).catch((err) => failureNotice(err)));
+  const remove = button('Delete matching', () => {
+    if (query.get('search')) notice('Clear the search first, because a deletion uses only the topic filter.');
+    else confirmDelete(filter.value || '#', refresh).catch((err) => failureNotice(err));
+  });
   return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, button('Refresh', refresh), remove), list.nodes), refresh, async poll(signal) {
     const wanted = requested;
     if (loaded !== wanted) await list.poll(signal);
