@@ -80,7 +80,8 @@ func TestImportRestoresEveryStoredField(t *testing.T) {
 	want, got := n.stored("from"), n.stored("to")
 	last := len(msgs) - 1 // the delayed message
 	for field, value := range reflect.ValueOf(want[last].Stored).Fields() {
-		if value.IsZero() && field.Name != "ref" && field.Name != "insertion" { // which say only how the body is stored
+		// Two fields say only how the body is stored, and one belongs to the entries of a history.
+		if value.IsZero() && !slices.Contains([]string{"ref", "insertion", "finished"}, field.Name) {
 			t.Errorf("Stored.%s is not set in this test, so it may be missing from exports", field.Name)
 		}
 	}

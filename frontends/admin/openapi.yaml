@@ -147,6 +147,8 @@ components:
           items:
             $ref: "#/components/schemas/AccessKey"
           type: array
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The cursor of the next page, if there is one.
           type: string
@@ -447,6 +449,10 @@ components:
         selector:
           description: JMS selector.
           type: string
+        version:
+          description: For if_version.
+          format: int64
+          type: integer
         warning:
           description: The right spelling, if the topic has that of another protocol, or the user whom an existing binding keeps.
           type: string
@@ -488,6 +494,8 @@ components:
           items:
             $ref: "#/components/schemas/Binding"
           type: array
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -927,6 +935,8 @@ components:
           items:
             $ref: "#/components/schemas/Connection"
           type: array
+        count:
+          $ref: "#/components/schemas/ListCount"
         missing_shards:
           description: Shards that did not respond. Their connections are neither listed nor counted.
           items:
@@ -1131,6 +1141,12 @@ components:
           description: Ignored.
           nullable: true
           type: object
+        policies:
+          additionalProperties:
+            type: string
+          description: Ignored.
+          nullable: true
+          type: object
         polling:
           description: Ignored.
           nullable: true
@@ -1141,6 +1157,11 @@ components:
           description: Ignored.
           nullable: true
           type: object
+        version:
+          description: Ignored.
+          format: int64
+          nullable: true
+          type: integer
         warning:
           description: Ignored.
           nullable: true
@@ -1195,6 +1216,8 @@ components:
     DeadLetters:
       description: A page of dead-letter queues.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -1708,6 +1731,25 @@ components:
       - warnings
       - changes
       type: object
+    ListCount:
+      description: The length of a list and the position of a page in it. A list has it only with the parameter count.
+      properties:
+        offset:
+          description: Matching entries before this page.
+          type: integer
+        partial:
+          description: The list is too long to count, so the total is a lower bound.
+          type: boolean
+        previous:
+          description: The after parameter for the previous page. Absent if that is the first page, or if the offset is 0.
+          type: string
+        total:
+          description: Matching entries on all pages.
+          type: integer
+      required:
+      - total
+      - offset
+      type: object
     LoginRequest:
       additionalProperties: false
       description: Credentials. To log in with a token, send it as the password without a user.
@@ -1834,6 +1876,9 @@ components:
         redelivered:
           description: The message was delivered before. Only receiveMessages sets this field.
           type: boolean
+        ref:
+          description: Names this stored message in a filter, even if others have the same ID. Only peekMessages sets this field.
+          type: string
         sequence:
           description: Sequence number of the message. It is a string because it exceeds 2^53.
           pattern: ^[0-9]+$
@@ -1852,6 +1897,10 @@ components:
         topic:
           description: The topic to which the message was published.
           type: string
+        ttl:
+          description: The time to live with which the message was enqueued. Only peekMessages sets this field.
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
         visible_at:
           description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
           format: date-time
@@ -1868,6 +1917,10 @@ components:
       description: The conditions of a search, which select messages in any state. At least one is required. Without a filter, the task moves the ready messages.
       nullable: true
       properties:
+        as_of:
+          format: date-time
+          nullable: true
+          type: string
         cause:
           nullable: true
           type: string
@@ -1884,6 +1937,9 @@ components:
           maxItems: 1000
           nullable: true
           type: array
+        loose_text:
+          nullable: true
+          type: string
         newer_than:
           nullable: true
           pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -1900,6 +1956,12 @@ components:
             - expired
             - discarded
             type: string
+          nullable: true
+          type: array
+        ref:
+          items:
+            type: string
+          maxItems: 1000
           nullable: true
           type: array
         selector:
@@ -1932,6 +1994,10 @@ components:
     MessageList:
       description: A list of messages. The broker shortens the list if the bodies are large.
       properties:
+        as_of:
+          description: The as_of condition that leaves out the messages that arrive from now on. Only peekMessages sets this field.
+          format: date-time
+          type: string
         damaged:
           description: How many corrupt messages were skipped for this page.
           type: integer
@@ -2305,6 +2371,8 @@ components:
     PermissionList:
       description: A page of permissions.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The cursor of the next page, if there is one.
           type: string
@@ -2365,6 +2433,8 @@ components:
     PolicyList:
       description: A page of policies.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The cursor of the next page, if there is one.
           type: string
@@ -2511,6 +2581,13 @@ components:
           type: string
         placement:
           $ref: "#/components/schemas/Placement"
+        policies:
+          additionalProperties:
+            type: string
+          description: The name of the policy that supplies each inherited setting.
+          example:
+            retention: short-lived
+          type: object
         polling:
           description: The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
           type: boolean
@@ -2520,6 +2597,10 @@ components:
           description: The values that were set on the queue itself. Writing them back changes nothing.
         stats:
           $ref: "#/components/schemas/Stats"
+        version:
+          description: For if_version. It changes with the queue's own settings, but not with a pause.
+          format: int64
+          type: integer
         warning:
           description: The right spelling, if a name in the settings has that of another protocol. Absent in lists.
           type: string
@@ -2582,6 +2663,8 @@ components:
     QueueList:
       description: A page of queues.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -3082,6 +3165,8 @@ components:
     QuotaList:
       description: A page of quotas.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The cursor of the next page, if there is one.
           type: string
@@ -3301,6 +3386,8 @@ components:
     RetainedList:
       description: A page of retained messages.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -3370,6 +3457,10 @@ components:
         user:
           description: Of the client that created the schedule with headers.
           type: string
+        version:
+          description: For if_version; only operators see it.
+          format: int64
+          type: integer
         zone:
           description: Absent for UTC.
           type: string
@@ -3402,6 +3493,8 @@ components:
     ScheduleList:
       description: A page of schedules.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -3488,6 +3581,8 @@ components:
     SessionList:
       description: A page of sessions.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The after parameter for the next page. Absent on the last page.
           type: string
@@ -3685,7 +3780,7 @@ components:
           description: Who made the request.
           type: string
         version:
-          description: Changes with every edit of a permission, quota or policy.
+          description: For if_version; a user has its own version.
           type: string
       type: object
     Stats:
@@ -3927,6 +4022,10 @@ components:
     TaskPreview:
       description: The result of a dry run.
       properties:
+        as_of:
+          description: When the count began. As a condition of the filter, it keeps the task from taking messages that arrive later.
+          format: date-time
+          type: string
         matched:
           description: Messages that the task would select now.
           format: int64
@@ -3934,6 +4033,10 @@ components:
         partial:
           description: The count stopped after 20 seconds, so more messages may match.
           type: boolean
+        skipped:
+          description: Matches that a redrive would leave in the queue, because they have no source queue to return to.
+          format: int64
+          type: integer
       required:
       - matched
       type: object
@@ -3985,7 +4088,7 @@ components:
         filter:
           $ref: "#/components/schemas/MessageFilter"
         history:
-          description: "Select entries of the queue's history. Needs a filter. Without delete, the task replays them: it sends copies to the destination, which defaults to the queue itself. Unless the filter has an id or an outcome, a replay takes only acknowledged messages."
+          description: "Select entries of the queue's history. Needs a filter. Without delete, the task replays them: it sends copies to the destination, which defaults to the queue itself. Unless the filter has an id, a ref or an outcome, a replay takes only acknowledged messages."
           nullable: true
           type: boolean
         rate:
@@ -4176,12 +4279,19 @@ components:
           $ref: "#/components/schemas/Source"
         source:
           $ref: "#/components/schemas/Source"
+        version:
+          description: For if_version.
+          format: int64
+          readOnly: true
+          type: integer
       required:
       - name
       type: object
     UserList:
       description: A page of users.
       properties:
+        count:
+          $ref: "#/components/schemas/ListCount"
         next:
           description: The cursor of the next page, if there is one.
           type: string
@@ -4292,6 +4402,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -4329,6 +4445,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       requestBody:
         content:
           application/json:
@@ -4383,6 +4505,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -4452,6 +4585,13 @@ paths:
     post:
       description: The backup includes every acknowledged write. The request can take up to 10 minutes. Requires the admin role.
       operationId: createBackup
+      parameters:
+      - description: Fail with definition_exists if the resource exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^0$
+          type: string
       requestBody:
         content:
           application/json:
@@ -4514,6 +4654,12 @@ paths:
     delete:
       description: Requires the admin role.
       operationId: deleteBackup
+      parameters:
+      - description: "The value of {backup}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The backup was deleted.
@@ -4895,6 +5041,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       - description: Match only this protocol, such as stomp or mqtt.
         in: query
         name: protocol
@@ -5003,6 +5155,12 @@ paths:
     delete:
       description: Requires the operator role.
       operationId: closeConnection
+      parameters:
+      - description: "The value of {connection}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The connection was closed.
@@ -5025,6 +5183,12 @@ paths:
     get:
       description: Requires the monitor role.
       operationId: getConnection
+      parameters:
+      - description: "The value of {connection}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -5074,6 +5238,33 @@ paths:
         in: query
         name: after
         schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
+      - description: The order. The default is the fastest. With messages, the largest queue comes first.
+        in: query
+        name: sort
+        schema:
+          default: stored
+          enum:
+          - stored
+          - name
+          - messages
           type: string
       responses:
         "200":
@@ -5612,6 +5803,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -5683,6 +5880,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -5717,6 +5925,12 @@ paths:
     get:
       description: Requires the admin role.
       operationId: getPermission
+      parameters:
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -5764,11 +5978,16 @@ paths:
         schema:
           default: false
           type: boolean
-      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
         in: query
         name: if_version
         schema:
           pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
           type: string
       requestBody:
         content:
@@ -5809,7 +6028,7 @@ paths:
       x-required-role: admin
   /api/v1/policies:
     get:
-      description: The list is in order of precedence. Requires the monitor role.
+      description: By default, the list is in order of precedence. Requires the monitor role.
       operationId: listPolicies
       parameters:
       - description: Maximum number of entries.
@@ -5836,6 +6055,21 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
+      - description: The order.
+        in: query
+        name: sort
+        schema:
+          default: precedence
+          enum:
+          - precedence
+          - name
+          type: string
       responses:
         "200":
           content:
@@ -5874,6 +6108,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -5908,6 +6153,12 @@ paths:
     get:
       description: Requires the monitor role.
       operationId: getPolicy
+      parameters:
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -5955,11 +6206,16 @@ paths:
         schema:
           default: false
           type: boolean
-      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
         in: query
         name: if_version
         schema:
           pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
           type: string
       requestBody:
         content:
@@ -6021,7 +6277,7 @@ paths:
         name: search
         schema:
           type: string
-      - description: The order of all queues. Except with name, the highest value comes first.
+      - description: The order of all queues. Except with name, the highest value comes first. With attention, the queues that getOverview lists as needing it come first, and the others follow by name.
         in: query
         name: sort
         schema:
@@ -6033,10 +6289,17 @@ paths:
           - age
           - in_rate
           - out_rate
+          - attention
           type: string
       - description: Reverse the order.
         in: query
         name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
         schema:
           default: false
           type: boolean
@@ -6075,6 +6338,13 @@ paths:
     post:
       description: Fails with queue_exists if the queue exists and one of the given settings differs. Requires the operator role.
       operationId: createQueue
+      parameters:
+      - description: Fail with definition_exists if the resource exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^0$
+          type: string
       requestBody:
         content:
           application/json:
@@ -6122,15 +6392,26 @@ paths:
       x-required-role: operator
   /api/v1/queues/{queue}:
     delete:
-      description: Deleting the internal queue of a persistent session also deletes the session. Requires the operator role.
+      description: Deleting the internal queue of a persistent session also deletes the session. An internal queue takes no if_version. Requires the operator role.
       operationId: deleteQueue
       parameters:
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       - description: Fail with queue_not_empty if the queue has a message in any state or in its history. The check and the deletion are atomic. The status is 400 for an internal queue, or one with a partition outside shard 0.
         in: query
         name: if_empty
         schema:
           default: false
           type: boolean
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The queue was deleted.
@@ -6155,6 +6436,12 @@ paths:
     get:
       description: Requires the monitor role.
       operationId: getQueue
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6190,6 +6477,18 @@ paths:
     patch:
       description: Omitted settings stay unchanged. The settings fifo and priority cannot be changed. Requires the operator role.
       operationId: updateQueue
+      parameters:
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -6216,6 +6515,8 @@ paths:
           $ref: "#/components/responses/Forbidden"
         "404":
           $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
         "413":
           $ref: "#/components/responses/TooLarge"
         "429":
@@ -6279,6 +6580,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       - description: Match only this protocol, such as stomp or mqtt.
         in: query
         name: protocol
@@ -6297,6 +6604,11 @@ paths:
       - description: Match only this client address, with or without a port.
         in: query
         name: remote
+        schema:
+          type: string
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
         schema:
           type: string
       responses:
@@ -6342,6 +6654,11 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6475,12 +6792,35 @@ paths:
             - discarded
             type: string
           type: array
+      - description: Any of these stored messages, by the ref that peekMessages has returned. Up to 1000.
+        in: query
+        name: ref
+        schema:
+          items:
+            type: string
+          type: array
+      - description: The body contains this text, apart from letter case and the white space and escaped quotes of JSON.
+        in: query
+        name: loose_text
+        schema:
+          type: string
+      - description: The message had arrived by this time, at which ages are then measured.
+        in: query
+        name: as_of
+        schema:
+          format: date-time
+          type: string
       - description: Apply the request to the history of the queue, and not to its messages.
         in: query
         name: history
         schema:
           default: false
           type: boolean
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6521,6 +6861,11 @@ paths:
       - description: The value of next from the previous page.
         in: query
         name: after
+        schema:
+          type: string
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
         schema:
           type: string
       responses:
@@ -6567,6 +6912,11 @@ paths:
         schema:
           format: date-time
           type: string
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6612,6 +6962,12 @@ paths:
     post:
       description: The body has one ExportedMessage per line, and up to 10,000 lines and the size of a publish request. The import stops at the first line that is invalid or refused, so check the result for an error even if the status is 200. After a status of 500 or higher, any number of the first lines may have been imported. Requires the operator role.
       operationId: importMessages
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/x-ndjson:
@@ -6751,12 +7107,35 @@ paths:
             - discarded
             type: string
           type: array
+      - description: Any of these stored messages, by the ref that peekMessages has returned. Up to 1000.
+        in: query
+        name: ref
+        schema:
+          items:
+            type: string
+          type: array
+      - description: The body contains this text, apart from letter case and the white space and escaped quotes of JSON.
+        in: query
+        name: loose_text
+        schema:
+          type: string
+      - description: The message had arrived by this time, at which ages are then measured.
+        in: query
+        name: as_of
+        schema:
+          format: date-time
+          type: string
       - description: Apply the request to the history of the queue, and not to its messages.
         in: query
         name: history
         schema:
           default: false
           type: boolean
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6792,6 +7171,12 @@ paths:
     post:
       description: Either all messages are stored or none. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more. Requires the operator role.
       operationId: sendMessages
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -6849,6 +7234,12 @@ paths:
     post:
       description: Consumers get no more messages until the queue is resumed. Sends, settlements, peeks and moves continue. The state survives a restart and a failover. Requires the operator role.
       operationId: pauseQueue
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -6885,6 +7276,12 @@ paths:
     post:
       description: Requires the operator role.
       operationId: previewQueueUpdate
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -6938,6 +7335,11 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The messages were deleted.
@@ -6970,6 +7372,12 @@ paths:
     post:
       description: Each message stays hidden from other consumers until it is settled or its visibility timeout ends. Requires the operator role.
       operationId: receiveMessages
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -7020,6 +7428,12 @@ paths:
     post:
       description: Waiting consumers get messages at once. Resuming a queue that is not paused succeeds. Requires the operator role.
       operationId: resumeQueue
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7056,6 +7470,12 @@ paths:
     post:
       description: Each settlement succeeds or fails individually. Check each result for an error, even if the status is 200. Requires the operator role.
       operationId: settleMessages
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -7104,6 +7524,11 @@ paths:
           maximum: 10
           minimum: 1
           type: integer
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7139,6 +7564,12 @@ paths:
     post:
       description: A queue can have one active task that moves and one that deletes. A task fails after 36 hours. If one of the filter's IDs matches no message, the request fails with no_message and changes nothing. Requires the operator role.
       operationId: startTask
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -7196,6 +7627,12 @@ paths:
     post:
       description: Requires the operator role.
       operationId: previewTask
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -7233,6 +7670,12 @@ paths:
     delete:
       description: Messages that have been moved stay at the destination. Requires the operator role.
       operationId: cancelTask
+      parameters:
+      - description: "The value of {queue}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7301,6 +7744,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -7339,6 +7788,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7373,6 +7833,12 @@ paths:
     get:
       description: Requires the monitor role.
       operationId: getQuota
+      parameters:
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7420,11 +7886,16 @@ paths:
         schema:
           default: false
           type: boolean
-      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
         in: query
         name: if_version
         schema:
           pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
           type: string
       requestBody:
         content:
@@ -7569,13 +8040,28 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
+      - description: The order. With next, the earliest run comes first.
+        in: query
+        name: sort
+        schema:
+          default: name
+          enum:
+          - name
+          - next
+          type: string
       responses:
         "200":
           content:
             application/json:
               schema:
                 $ref: "#/components/schemas/ScheduleList"
-          description: A page of schedules, sorted by name.
+          description: A page of schedules.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -7594,6 +8080,18 @@ paths:
     delete:
       description: The messages of earlier runs stay in their queues. Requires the operator role.
       operationId: deleteSchedule
+      parameters:
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The schedule was removed.
@@ -7605,6 +8103,8 @@ paths:
           $ref: "#/components/responses/Forbidden"
         "404":
           $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
         "500":
           $ref: "#/components/responses/Internal"
         "503":
@@ -7624,6 +8124,18 @@ paths:
     put:
       description: Requires the operator role.
       operationId: putSchedule
+      parameters:
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -7704,6 +8216,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       - description: Match only this protocol, such as stomp or mqtt.
         in: query
         name: protocol
@@ -7718,6 +8236,14 @@ paths:
         in: query
         name: client_id
         schema:
+          type: string
+      - description: Match only sessions in this state.
+        in: query
+        name: state
+        schema:
+          enum:
+          - connected
+          - offline
           type: string
       responses:
         "200":
@@ -7744,6 +8270,12 @@ paths:
     delete:
       description: Requires the operator role.
       operationId: deleteSession
+      parameters:
+      - description: "The value of {session}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The session was deleted.
@@ -7846,6 +8378,12 @@ paths:
     post:
       description: The request is safe to repeat. The drain is complete once listShards shows the shard as retired. Requires the admin role.
       operationId: drainShard
+      parameters:
+      - description: "The value of {shard}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "204":
           description: The shard is draining or retired.
@@ -7871,6 +8409,12 @@ paths:
     get:
       description: Requires the monitor role.
       operationId: previewShardConfirmation
+      parameters:
+      - description: "The value of {shard}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -7913,6 +8457,11 @@ paths:
       - description: The ID that previewShardConfirmation returned. Required if the confirmation discards messages. The response is 409 if the effects have changed.
         in: query
         name: preview
+        schema:
+          type: string
+      - description: "The value of {shard}, if the path has - in its place."
+        in: query
+        name: path_name
         schema:
           type: string
       responses:
@@ -7959,6 +8508,12 @@ paths:
         required: true
         schema:
           type: string
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       responses:
         "204":
           description: The binding was removed.
@@ -7970,6 +8525,8 @@ paths:
           $ref: "#/components/responses/Forbidden"
         "404":
           $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
         "500":
           $ref: "#/components/responses/Internal"
         "503":
@@ -8016,6 +8573,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       - description: List only the bindings of ordinary queues or only those of sessions.
         in: query
         name: kind
@@ -8055,6 +8618,13 @@ paths:
     post:
       description: Requires the operator role.
       operationId: createBinding
+      parameters:
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       requestBody:
         content:
           application/json:
@@ -8079,6 +8649,8 @@ paths:
           $ref: "#/components/responses/Forbidden"
         "404":
           $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
         "413":
           $ref: "#/components/responses/TooLarge"
         "429":
@@ -8204,6 +8776,32 @@ paths:
         name: after
         schema:
           type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
+      - description: The order. With published, the newest message comes first.
+        in: query
+        name: sort
+        schema:
+          default: topic
+          enum:
+          - topic
+          - published
+          type: string
       - description: Topic filter.
         in: query
         name: filter
@@ -8216,7 +8814,7 @@ paths:
             application/json:
               schema:
                 $ref: "#/components/schemas/RetainedList"
-          description: A page of retained messages, sorted by topic.
+          description: A page of retained messages. A search looks only at their topics.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":
@@ -8301,6 +8899,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Also count the entries, and find the previous page. This reads the list from its start.
+        in: query
+        name: count
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -8338,6 +8942,12 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       requestBody:
         content:
           application/json:
@@ -8392,6 +9002,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -8426,6 +9047,12 @@ paths:
     get:
       description: Requires the admin role.
       operationId: getUser
+      parameters:
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -8473,6 +9100,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       requestBody:
         content:
           application/json:
@@ -8537,12 +9175,23 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
       - description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, a name that an admin token or another user's access key also has, or one that no client can have."
         in: query
         name: exact
         schema:
           default: false
           type: boolean
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
@@ -8597,6 +9246,17 @@ paths:
         schema:
           default: false
           type: boolean
+      - description: Fail with definition_changed unless the resource still has this version or source.version. With 0, fail with definition_exists if it exists.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
       responses:
         "200":
           content:
