@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"slices"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -115,6 +116,10 @@ func (a *backend) deadLetterQueue(ctx context.Context, name string) (adminapi.De
 	q, err := a.describeQueue(ctx, name)
 	if errors.Is(err, core.ErrNoQueue) {
 		out.Missing = true
+		out.OnDemand = len(sources) == 0 || slices.ContainsFunc(sources, func(name string) bool {
+			source, err := a.client.Queue(ctx, name)
+			return err == nil && source.Config.Redelivery.OnDemand()
+		})
 		return out, nil
 	}
 	out.Stats = q.Stats

@@ -405,8 +405,10 @@ type DeadLetters struct {
 type DeadLetterQueue struct {
 	Name string `json:"name"`
 	// The queue is configured as a dead-letter queue but does not exist.
-	Missing bool  `json:"missing,omitzero"`
-	Stats   Stats `json:"stats"`
+	Missing bool `json:"missing,omitzero"`
+	// The queue is missing, and the broker creates it when a message needs it.
+	OnDemand bool  `json:"on_demand,omitzero"`
+	Stats    Stats `json:"stats"`
 	// Queues that use this dead-letter queue.
 	Sources     []string `json:"sources" schema:"maxItems: 10"`
 	MoreSources bool     `json:"more_sources,omitzero"` // the list of sources is truncated

@@ -898,7 +898,7 @@ async function checkAllPages() {
   await page.getByRole("link", { name: "Dead letters", exact: true }).click();
   await page.getByText("rejected by a consumer").waitFor();
   await accessible("the dead letters");
-  await button("Redrive").click();
+  await button("Redrive all 1").click();
   await page.getByRole("dialog").getByText("broker queue redrive").waitFor();
   await submit("Start", "move");
   await page.getByRole("cell", { name: "completed" }).waitFor();

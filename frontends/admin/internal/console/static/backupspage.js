@@ -1,29 +1,34 @@
 // The Backups page lists the backups stored on this node.
 
 import { download, request, get, path, saveIf } from './api.js';
-import { el, sync } from './dom.js';
-import { button, empty, field, row, table, text } from './components.js';
+import { el } from './dom.js';
+import { button, field, row, text } from './components.js';
 import { dialog } from './dialog.js';
 import { bytes, cli, timestamp } from './format.js';
+import { pagedList } from './list.js';
 
 const columns = ['Backup', 'Created', '#Size', 'Path', ''];
 
-export function backupsPage(_, __, { refresh }) {
-  const list = table('Backups', columns);
-  const none = empty('No backups on this node. Backups run online and include every write acknowledged before they start.');
-  none.hidden = true;
-  list.node.hidden = true;
+export function backupsPage(_, query, { refresh }) {
+  const list = pagedList({
+    title: 'Backups', base: '#/backups', query, refresh, columns,
+    load: async (signal) => (await get('backups', {}, signal)).backups ?? [],
+    value: { Backup: (b) => b.name, Created: (b) => timestamp(b.created_at), '#Size': (b) => b.bytes },
+    key: (b) => b.name + b.created_at,
+    makeRow: (b) => row([
+      b.name, el('time', {}, timestamp(b.created_at)), bytes(b.bytes), el('code', {}, b.path),
+      button('Delete', () => remove(b.name, refresh), 'needs-admin'),
+    ], columns),
+    nothing: 'No backups on this node. Backups run online and include every write acknowledged before they start.',
+  });
+  const tools = el('div', { class: 'tools' }, list.search('Search backups'),
+    button('Create backup', () => create(refresh), 'main needs-admin'), button('Download backup', save, 'needs-admin'));
   return {
     title: 'Backups',
-    node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main'), button('Download backup', save)), list.node, none,
+    node: el('div', {}, tools, list.nodes,
       el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. Download backup saves a new backup on your computer instead.',
         el('span', { class: 'needs-cluster' }, ' In a sharded cluster, a backup covers only the shard of this node.'))),
-    async poll(signal) {
-      const backups = (await get('backups', {}, signal)).backups ?? [];
-      list.node.hidden = !backups.length;
-      none.hidden = !list.node.hidden;
-      sync(list.body, backups, (b) => b.name + b.created_at, (b) => row([b.name, el('time', {}, timestamp(b.created_at)), bytes(b.bytes), el('code', {}, b.path), button('Delete', () => remove(b.name, refresh), 'needs-admin')], columns));
-    },
+    poll: list.poll,
   };
 }
 
@@ -63,5 +68,6 @@ const remove = (name, refresh) => dialog({
   async run() {
     await request('DELETE', path('backups', name));
     refresh();
+    return `Deleted backup ${name}.`;
   },
 });

@@ -2,14 +2,17 @@
 
 import { request, path } from './api.js';
 import { el, setText } from './dom.js';
-import { button, queueHash, row } from './components.js';
+import { button, choice, queueHash, readableName, row } from './components.js';
 import { dialog } from './dialog.js';
 import { pagedList } from './list.js';
 import { pollersTable } from './explain.js';
 import { connectionDialog } from './trace.js';
 import { age, cli, count, rate, shards, timestamp } from './format.js';
 
-const filters = [['user', 'User'], ['protocol', 'Protocol']];
+// Other protocols, those of plugins, are found by the search.
+const protocols = ['amqp', 'mqtt', 'openwire', 'sqs', 'stomp'];
+
+const clientName = (c) => (c.client_id ? `${c.client_id} at ${c.remote}` : c.remote);
 
 // summary lists the first few of a client's subscriptions.
 const summary = (names, total) => names.slice(0, 3).join(', ') + (total > 3 ? ` and ${count(total - 3)} more` : '');
@@ -27,6 +30,7 @@ const connections = {
     summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions),
     count(c.traffic.received), rate(c.traffic.received_rate), count(c.traffic.delivered), rate(c.traffic.delivered_rate), unacked(c), age(c.connected_at),
   ],
+  choices: { protocol: protocols },
   orders: {
     Protocol: 'protocol', TLS: 'tls', User: 'user', 'Client ID': 'client_id', '#In': 'received', '#In/s': 'received_rate',
     '#Out': 'delivered', '#Out/s': 'delivered_rate', '#Unacked': 'unacked', '#Age': 'age',
@@ -35,10 +39,11 @@ const connections = {
   searches: 'Search clients and subscriptions',
   action: 'Disconnect',
   confirm: (c) => ({
-    title: `Disconnect ${c.remote}`,
+    title: `Disconnect ${clientName(c)}`,
     about: 'Unacknowledged STOMP, MQTT, OpenWire and AMQP messages return to their queues. The client may connect again.',
     command: () => cli('connection close', [String(c.id)]),
   }),
+  done: (c) => `Disconnected ${clientName(c)}.`,
 };
 
 // consumers is like connections, for the subscriptions to one queue.
@@ -57,16 +62,18 @@ const sessionTopics = (s) => s.topics?.map((filter) => (!s.connected && s.qos_0_
 const sessions = {
   field: 'sessions',
   columns: ['Session', 'Protocol', 'User', 'State', 'Subscriptions', '#Messages', '#Unacknowledged', 'Expires', ''],
-  cells: (s) => [s.id, s.protocol, s.user, s.connected ? 'connected' : 'offline', summary(sessionTopics(s), s.subscriptions), count(s.messages), count(s.unacked), timestamp(s.expires_at)],
+  cells: (s) => [readableName(s.id), s.protocol, s.user, s.connected ? 'connected' : 'offline', summary(sessionTopics(s), s.subscriptions), count(s.messages), count(s.unacked), timestamp(s.expires_at)],
   orders: { Session: 'id', '#Messages': 'messages', '#Unacknowledged': 'unacked' },
   sorted: 'id',
+  choices: { protocol: protocols.filter((p) => p !== 'sqs'), state: ['connected', 'offline'] },
   searches: 'Search sessions, users and client IDs',
   action: 'Delete',
   confirm: (s) => ({
-    title: `Delete ${s.id}`, typed: s.id,
+    title: `Delete ${readableName(s.id)}`, typed: readableName(s.id),
     about: `The client will be disconnected, and the session's subscriptions and messages (${count(s.messages)} now) will be deleted. This cannot be undone.`,
     command: () => cli('session rm', [s.id]),
   }),
+  done: (s) => `Deleted session ${readableName(s.id)}.`,
 };
 
 export const connectionsPage = (_, query, app) => clientList(connections, 'Connections', '#/connections', query, app);
@@ -89,13 +96,24 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
     ...kind, title, base, query, refresh, fixed, endpoint: kind.field, key: (item) => item.id, makeRow, nothing: `No ${title.toLowerCase()} found.`,
   });
   const incomplete = el('p', { class: 'warning', hidden: true });
-  const inputs = [list.search(kind.searches), filters.map(([name, label]) => list.input(name, label, { placeholder: `${label} (exact)` }))];
+  const inputs = [
+    list.search(kind.searches), list.input('user', 'User', { placeholder: 'User (exact)' }),
+    Object.entries(kind.choices).map(filterChoice),
+  ];
+  function filterChoice([name, values]) {
+    const chosen = query.get(name) ?? '';
+    const select = choice([...new Set(['', ...values, chosen])].map((v) => [v, v || `Any ${name}`]), chosen);
+    select.ariaLabel = `Filter by ${name}`;
+    select.addEventListener('change', () => list.change({ [name]: select.value }));
+    return select;
+  }
   function makeRow(item) {
     const remove = () => dialog({
       ...kind.confirm(item), label: kind.action, danger: true,
       async run() {
         await request('DELETE', path(kind.field, item.id));
         refresh();
+        return kind.done(item);
       },
     });
     const [name, ...rest] = kind.cells(item);
@@ -108,7 +126,7 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   return {
     title,
     none: list.none,
-    node: el('div', { class: `stack cards ${kind.field}` }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
+    node: el('div', { class: `stack ${kind.field}` }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
     async poll(signal) {
       const page = await list.poll(signal);
       incomplete.hidden = !page.missing_shards;

@@ -2,26 +2,38 @@
 
 import { request, get, path } from './api.js';
 import { el, sync } from './dom.js';
-import { button, code, row, table } from './components.js';
+import { button, code, row } from './components.js';
 import { dialog } from './dialog.js';
 import { cli, count } from './format.js';
+import { pagedList } from './list.js';
 
 const columns = ['Shard', 'State', 'Primary', 'Reachable', '#Failures tolerated', '#Partitions', '#Messages', ''];
+const value = {
+  Shard: (s) => String(s.shard), State: (s) => s.state, Primary: (s) => s.primary,
+  '#Partitions': (s) => s.partitions, '#Messages': (s) => s.messages,
+};
+const troubled = (s) => !!s.suspended || (!s.reachable && s.state !== 'retired');
 
-export function shardsPage(_, __, { refresh }) {
+export function shardsPage(_, query, { refresh }) {
   const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
-  const list = table('Shards', columns);
+  let own; // this node's shard
+  async function load(signal) {
+    const all = await get('shards', {}, signal);
+    own = all.shard;
+    problems.hidden = !all.problems.length;
+    sync(problems, all.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t) }));
+    return all.shards.sort((x, y) => troubled(y) - troubled(x));
+  }
+  const list = pagedList({
+    title: 'Shards', base: '#/shards', query, refresh, columns, load, value, nothing: 'No shards.',
+    key: (s) => `${s.shard} ${s.state} ${s.suspended} ${own}`, makeRow: (s) => shardRow(s, own, refresh),
+  });
   return {
     title: 'Shards',
     node: el('div', { class: 'stack' },
       el('p', { class: 'about' }, 'Each shard has its own primary and standbys. To add a shard, start its nodes with ', el('code', {}, '--shard NUMBER'), '. It then appears here.'),
-      problems, list.node, el('h2', {}, 'CLI equivalent'), code(cli('shard ls')).node),
-    async poll(signal) {
-      const all = await get('shards', {}, signal);
-      problems.hidden = !all.problems.length;
-      sync(problems, all.problems, (t) => t, (t) => ({ node: el('p', { class: 'warning', role: 'listitem' }, t), update() {} }));
-      sync(list.body, all.shards, (s) => `${s.shard} ${s.state} ${s.suspended} ${all.shard}`, (s) => shardRow(s, all.shard, refresh));
-    },
+      problems, list.nodes, el('h2', {}, 'CLI equivalent'), code(cli('shard ls')).node),
+    poll: list.poll,
   };
 }
 
@@ -44,6 +56,7 @@ const add = (shard, refresh) => dialog({
   async run() {
     await request('POST', 'shards', { shard });
     refresh();
+    return `Added shard ${shard}.`;
   },
 });
 
@@ -57,6 +70,7 @@ async function confirm(shard, refresh) {
     async run() {
       await request('POST', `${route}?preview=${preview}`);
       refresh();
+      return `Confirmed the loss on shard ${shard}.`;
     },
   });
 }
@@ -68,5 +82,6 @@ const drain = (shard, refresh) => dialog({
   async run() {
     await request('POST', path('shards', shard, 'drain'));
     refresh();
+    return `Started draining shard ${shard}.`;
   },
 });

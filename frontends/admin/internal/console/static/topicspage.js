@@ -124,7 +124,8 @@ function retainedTab(query, app) {
     if (query.get('search')) notice('Clear the search first, because a deletion uses only the topic filter.');
     else confirmDelete(filter.value || '#', refresh).catch((err) => failureNotice(err));
   });
-  return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, button('Refresh', refresh), remove), list.nodes), refresh, async poll(signal) {
+  const tools = el('div', { class: 'tools' }, filter, list.search('Search topics'), button('Refresh', refresh), remove);
+  return { node: el('div', { class: 'stack' }, tools, list.nodes), refresh, async poll(signal) {
     const wanted = requested;
     if (loaded !== wanted) await list.poll(signal);
     loaded = wanted;
