@@ -1200,6 +1200,9 @@ components:
           type: boolean
         name:
           type: string
+        on_demand:
+          description: The queue is missing, and the broker creates it when a message needs it.
+          type: boolean
         sources:
           description: Queues that use this dead-letter queue.
           items:

@@ -34,7 +34,7 @@ export function historyTab(name, app, queue, query) {
       nodes: [button('Replay', () => replay(name, selection().filter)), button('Erase', () => erase(name, selection().filter, refresh))],
     }),
   });
-  const on = el('div', { class: 'stack cards' }, about, search.node);
+  const on = el('div', { class: 'stack' }, about, search.node);
   return { node: el('div', { class: 'stack' }, off, on), async poll(signal, q) {
     const { entries: n, bytes: size, oldest } = historyOf(q);
     const kept = q.effective_settings.history ?? '0s';

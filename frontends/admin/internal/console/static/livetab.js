@@ -101,7 +101,7 @@ export function liveTab(query) {
   } }, filter, el('label', {}, retained, ' Retained messages first'), toggle, button('Clear', () => list.body.replaceChildren()));
   drawCommand();
   return {
-    node: el('div', { class: 'stack cards' }, controls, failed.node, status, list.node, el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
+    node: el('div', { class: 'stack' }, controls, failed.node, status, list.node, el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
     poll(signal) { leaving = signal; },
   };
 }

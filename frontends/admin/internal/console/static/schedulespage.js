@@ -19,7 +19,7 @@ export function schedulesPage(_, query, { refresh }) {
   });
   const tools = el('div', { class: 'tools' }, list.search('Search schedules'), button('Add a schedule', () => edit({}, refresh), 'needs-operator main'));
   const about = el('p', { class: 'about' }, "The next run is shown in your browser's time zone. A schedule that a client has created is listed under its job ID.");
-  return { title: 'Schedules', poll: list.poll, node: el('div', { class: 'stack cards' }, tools, list.nodes, about) };
+  return { title: 'Schedules', poll: list.poll, node: el('div', { class: 'stack' }, tools, list.nodes, about) };
 }
 
 function scheduleRow(s, refresh) {
