@@ -46,6 +46,7 @@ async function checkDeadLetters() {
   await fitsPhone("the dead-letter queues");
   await button("Redrive 2").click();
   await page.getByText("2 messages will be redriven").waitFor();
+  await page.getByText("source queue work-119; cause rejected without an explanation.").waitFor();
   await confirm("Redrive messages");
   await noticed("2 messages redriven");
   assert.deepEqual((await api("queues/dead-119/messages")).messages.map((m) => m.body), ["expired"]);

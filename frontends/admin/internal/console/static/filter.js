@@ -29,6 +29,7 @@ const phrases = {
   id: (ids) => (ids.length === 1 ? `ID ${ids}` : `one of ${ids.length} IDs`),
   loose_text: (value) => `body contains "${value}"`,
   source: (queue) => `source queue ${queue}`,
+  cause: (cause) => `cause ${cause.replace(/^(max_receives|expired|rejected):$/, '$1 without an explanation')}`,
   from: (time) => `finished from ${timestamp(time)}`,
   until: (time) => `finished before ${timestamp(time)}`,
   outcome: (values) => `outcome ${values.join(' or ').replaceAll('_', '-')}`,
