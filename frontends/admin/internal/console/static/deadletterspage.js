@@ -129,9 +129,10 @@ function groupItem(queue, g, refresh) {
   const search = link(queueHash(queue) + queryString(filter), n, ' ', reasons[g.reason] ?? g.reason);
   const redrive = button('', () => act('Redrive', queue, filter, refresh), 'needs-operator');
   redrive.hidden = !g.source || !!g.other; // no filter selects only the other explanations
+  const description = el('span', {}, search, g.source && [' in ', queueLink(g.source)],
+    g.explanation && [': ', el('code', {}, g.explanation)], g.other && ', with other explanations', when);
   return {
-    node: el('li', {}, search, g.source && [' in ', queueLink(g.source)],
-      g.explanation && [': ', el('code', {}, g.explanation)], g.other && ', with other explanations', when, ' ', redrive),
+    node: el('li', {}, description, ' ', redrive),
     update(latest) {
       setText(n, count(latest.messages));
       setText(when, latest.last ? `; most recent ${age(latest.last)} ago` : '');

@@ -115,7 +115,7 @@ export function notice(...said) {
   fill(node, el('span', {}, said), button('Close', clearNotice));
 }
 
-export const failureNotice = (err) => notice(el('span', { class: 'problem result' }, reason(err)));
+export const failureNotice = (err) => notice(el('div', { class: 'problem' }, reason(err)));
 
 export const clearNotice = () => document.getElementById('notice')?.remove();
 

@@ -92,7 +92,7 @@ function subscriptionRow(topic, sub, refresh) {
   const declared = el('span', { class: 'about' }, 'declared');
   const actions = el('div', { class: 'buttons needs-operator' }, edit, remove, declared);
   const dead = deadLetters ? queueLink(deadLetters) : '–';
-  const r = row([name, el('div', {}, state, ' ', error), '', filter, dead, '', '', '', actions], columns);
+  const r = row([name, [state, ' ', error], '', filter, dead, '', '', '', actions], columns);
   return { node: r.node, update(s) {
     latest = s;
     setText(state, s.queue_missing ? 'queue missing' : s.state);
