@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"reflect"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -179,7 +180,8 @@ type pages struct {
 }
 
 func (p pages) pause() {
-	if p.tap.paced.Load() {
+	// A history reads its messages with the queue locked, and the fake clock stands still while others wait for a lock.
+	if p.tap.paced.Load() && !strings.Contains(string(debug.Stack()), "stageNeighborsLocked") {
 		time.Sleep(p.tap.latency.delay())
 	}
 }

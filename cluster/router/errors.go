@@ -88,6 +88,8 @@ var sentinels = []error{
 	59: core.ErrLeaseNotGranted,
 	60: core.ErrReceiverBehind,
 	61: core.ErrUpgradePending,
+	62: core.ErrNoHistory,
+	63: core.ErrNoSchedule,
 }
 
 // wireError is the form of an error that crosses a link.

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // format7Revision is the last revision that reads only format 7 of the store.
@@ -51,6 +52,7 @@ func checkRate(m *member, queue, rate string, want bool) error {
 }
 
 func TestNewClusterUsesFormat8AtOnce(t *testing.T) {
+	tier.Integration(t)
 	config := configFlag(t, limitedQueue+limitedPolicy)
 	verify := func(t *testing.T, m *member) {
 		retry(t, "create a queue", func() error {

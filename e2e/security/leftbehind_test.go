@@ -232,7 +232,7 @@ var events = []struct {
 
 // otherOperations need no row in edits or events.
 var otherOperations = map[string]string{
-	"chooses a destination, or ends the work": `startTask cancelTask deleteBinding deleteQueue deleteSession
+	"chooses a destination, or ends the work": `startTask cancelTask deleteBinding deleteQueue deleteSession putSchedule deleteSchedule
 		StartMessageMoveTask CancelMessageMoveTask DeleteQueue Subscribe ConfirmSubscription Unsubscribe DeleteTopic`,
 	"grants or revokes access": `createUser updateUser deleteUser disableUser enableUser createAccessKey deleteAccessKey
 		putPermission deletePermission putQuota deleteQuota applyDefinitions`,

@@ -141,7 +141,8 @@ func (f *fleet) Sessions(_ context.Context, after string, visit func(plugins.Ses
 func TestCountOfAHugeListStopsEarly(t *testing.T) {
 	f := new(fleet)
 	n := start(t, func(o *admin.Options) { o.Sessions = map[string]plugins.SessionManager{"mqtt": f} })
-	if n.list("sessions?limit=50", ""); f.visited != 51 {
+	n.list("sessions?limit=50", "")
+	if f.visited != 51 {
 		t.Errorf("a page without a count visited %d sessions, want 51", f.visited)
 	}
 	f.visited = 0

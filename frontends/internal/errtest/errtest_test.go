@@ -19,6 +19,8 @@ func TestEveryCoreErrorIsClassified(t *testing.T) {
 		"ErrClientLeft", "ErrExhausted",
 		"ErrInterceptorPanic", // an internal error, which the core logs
 		"ErrClocksDisagree",   // only the REST API resets the clock
+		// Only the REST API and the code that schedules repeats get these.
+		"ErrNoHistory", "ErrNoSchedule", "ErrUpgradePending",
 	}
 	classified, err := os.ReadFile("errtest.go")
 	if err != nil {
