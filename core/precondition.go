@@ -7,6 +7,9 @@ type Precondition func(current any) error
 // If returns a client for the same principal that checks p atomically with each change. That applies to Configure, Delete,
 // DeleteIf, Bind, Unbind, PutSchedule and RemoveSchedule, and only on the home shard. A nil p accepts every change.
 func (c *Client) If(p Precondition) *Client {
+	if p == nil && c.precondition == nil {
+		return c
+	}
 	return &Client{Done: c.Done, engine: c.engine, principal: c.principal, imported: c.imported, precondition: p}
 }
 

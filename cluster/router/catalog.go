@@ -419,8 +419,8 @@ func (c *catalog) beginDelete(ctx context.Context, client *core.Client, name str
 		c.schedule(func() { delete(c.tombstones, name) })
 		return err
 	}
-	// The deletion is decided, so complete it even if the client has just lost its permission.
-	if err = client.Delete(ctx, name); errors.Is(err, core.ErrForbidden) {
+	// The deletion is decided, so complete it even if the queue has just changed or the client has lost its permission.
+	if err = client.If(nil).Local().Delete(ctx, name); errors.Is(err, core.ErrForbidden) {
 		err = c.router.broker.Delete(ctx, name)
 	}
 	c.schedule(func() { t.announced = err == nil })

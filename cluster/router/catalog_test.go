@@ -188,6 +188,23 @@ func TestDeletedQueueCanBeCreatedAgainAtOnce(t *testing.T) {
 	}
 }
 
+func TestDecidedDeletionIsNotRefusedByItsPrecondition(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard())
+	changed := errors.New("the queue has changed")
+	refuse := func(any) error { return changed }
+	f.wantError(f.Client(0).If(refuse).Delete(t.Context(), "q"), changed)
+	f.wantStored("q", 0, 0)
+
+	var result error
+	acceptOnce := func(any) error { // as if the settings changed just after the decision
+		defer func() { result = changed }()
+		return result
+	}
+	f.must(f.Client(0).If(acceptOnce).Delete(t.Context(), "q"))
+	f.wantError(f.trySend(1, "q", "", "m"), core.ErrNoQueue)
+}
+
 func TestDeletionEndsLongPollsOnOtherShards(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("q", standard(2))
