@@ -122,7 +122,7 @@ type StatusRoute struct{ http.Handler }
 type OperatorRoute struct {
 	http.Handler
 	// Action names the change, such as "topic.delete". The audit log records it after the plugin's name and a dot, with the
-	// values of the pattern's wildcards as the resource.
+	// values of the pattern's wildcards as the resource. It records a response with status 403 as a denial.
 	Action string
 }
 

@@ -55,6 +55,24 @@ func TestOperatorRouteIsForOperatorsAndServedByThePrimary(t *testing.T) {
 	}
 }
 
+func TestOperatorRouteIsAuditedWithTheNameThatThePluginGets(t *testing.T) {
+	log := &auditLog{t: t}
+	n := start(t, secured, log.attach, func(o *admin.Options) {
+		o.Plugins = map[string]http.Handler{"p": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/links/refused" {
+				w.WriteHeader(http.StatusForbidden)
+			}
+		})}
+		o.OperatorRoutes = map[string]map[string]string{"p": {"POST /links/{name}": "link.create"}}
+	})
+	n.expect(200, "GET /api/v1/node", bearer("operator"))
+	log.take()
+	n.expect(200, "POST /api/v1/plugins/p/links/-?path_name=other {}", bearer("operator"))
+	n.expect(403, "POST /api/v1/plugins/p/links/refused {}", bearer("operator"))
+	log.want("changed user=token:operator action=p.link.create resource=-",
+		`denied user=token:operator action=p.link.create resource=refused reason="refused by the plugin"`)
+}
+
 func TestExplainIncludesTheFindingsOfPlugins(t *testing.T) {
 	n := start(t, func(o *admin.Options) {
 		o.ExplainQueue = func(queue string) []plugins.Finding { return []plugins.Finding{{Code: "stuck_" + queue}} }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/console"
 	"github.com/leasemq/broker/internal/crash"
@@ -211,7 +212,11 @@ func (s *Server) newMux(routes []route) http.Handler {
 		if rt.Role == 0 || rt.Action == "" {
 			panic("admin: route " + rt.Pattern() + " declares no role or action")
 		}
-		mux.Handle(rt.Pattern(), nameFromQuery(rt.FirstWildcard(), s.guard(rt)))
+		h := s.guard(rt)
+		if isOperation := rt.In != nil; isOperation { // a plugin would act on another name than the audit log records
+			h = nameFromQuery(rt.FirstWildcard(), h)
+		}
+		mux.Handle(rt.Pattern(), h)
 	}
 	return mux
 }
@@ -331,7 +336,11 @@ func (s *Server) operatorRoute(all route, pattern, action string) route {
 			return
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		all.handler.ServeHTTP(w, r)
+		tracked := &trackedWriter{ResponseWriter: w}
+		all.handler.ServeHTTP(tracked, r)
+		if tracked.status == http.StatusForbidden {
+			s.options.Audit.Record(callerOf(r).entry(audit.Denied, action, "refused by the plugin"))
+		}
 	})
 	return extraRoute(method, all.Path+path, adminapi.RoleOperator, action, s.atHomePrimary(serve))
 }

@@ -105,7 +105,6 @@ func TestOperatorGetsTheChecksOfTheSNSAPI(t *testing.T) {
 	b.config.Topics = []Topic{{Name: "t", Subscriptions: []Subscription{{Queue: "declared"}}}}
 	b.start(t).setACL("user ann\ntopic read sns/t\nqueue all ann*\n")
 	for body, want := range map[string]string{
-		`{"url": "http://127.0.0.1:1/secret"}`:          "sns.allowed_endpoints",
 		`{"queue": "sns/http/x"}`:                       "",
 		`{"queue": "q.fifo"}`:                           "FIFO",
 		`{"queue": "q", "filter_policy": "["}`:          "filter_policy:",
@@ -116,6 +115,8 @@ func TestOperatorGetsTheChecksOfTheSNSAPI(t *testing.T) {
 			t.Errorf("%s: got %s, want %q", body, got, want)
 		}
 	}
+	refusal := b.rest("403 forbidden", "POST /topics/t/subscriptions", `{"url": "http://127.0.0.1:1/secret"}`)
+	b.equal("the refusal names the setting", strings.Contains(refusal, "sns.allowed_endpoints"), true)
 	declared, _ := b.firstSubscription()
 	b.rest("409 from_file", "PUT "+declared, `{}`)
 	b.rest("409 from_file", "DELETE "+declared, "")

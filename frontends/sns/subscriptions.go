@@ -390,6 +390,9 @@ func checkEndpoint(r *request) error {
 			"Protocol Reason: sms is accepted only in development mode, because the broker cannot send text messages")
 	case record.isHTTP():
 		if err := r.dialer.check(r.ctx, record.Endpoint); err != nil {
+			if r.caller.Principal().Broker { // the admin API knows the operator, and audits this status
+				return denied("%v", err)
+			}
 			r.caller.Audit(audit.Denied, "subscription.endpoint", prefix+record.Topic)
 			return invalid("Endpoint Reason: %v", err)
 		}
