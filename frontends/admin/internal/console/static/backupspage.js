@@ -6,6 +6,7 @@ import { button, field, row, text } from './components.js';
 import { dialog } from './dialog.js';
 import { bytes, cli, timestamp } from './format.js';
 import { pagedList } from './list.js';
+import { saveFile } from './transfer.js';
 
 const columns = ['Backup', 'Created', '#Size', 'Path', ''];
 
@@ -54,9 +55,7 @@ function save() {
     command: () => cli('backup download', [file]),
     async run() {
       const { blob, headers } = await download('backups/download', canceled.signal);
-      const href = URL.createObjectURL(blob);
-      el('a', { href, download: file }).click();
-      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      saveFile(file, [blob]);
       return `Downloaded ${file}: ${bytes(blob.size)}. ${headers.get('Backup-Warning') ?? ''}`;
     },
   }).addEventListener('close', () => canceled.abort());

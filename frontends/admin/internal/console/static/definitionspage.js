@@ -6,6 +6,7 @@ import { code, empty, field } from './components.js';
 import { changeDialog } from './definitions.js';
 import { form, withWarning } from './dialog.js';
 import { cli, plural } from './format.js';
+import { saveFile } from './transfer.js';
 
 const exportName = 'definitions.json';
 const exportTimeout = 5 * 60_000; // the broker reads every queue
@@ -31,9 +32,7 @@ const exportForm = () => form({
   command: () => cli('definitions export', [exportName]),
   async run() {
     const definitions = await get('definitions', {}, undefined, exportTimeout);
-    const href = URL.createObjectURL(new Blob([JSON.stringify(definitions, null, 2), '\n'], { type: 'application/json' }));
-    el('a', { href, download: exportName }).click();
-    setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    saveFile(exportName, [JSON.stringify(definitions, null, 2), '\n']);
     return `Exported the definitions to ${exportName}.`;
   },
 });

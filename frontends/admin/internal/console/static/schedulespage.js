@@ -5,7 +5,7 @@ import { el, setText } from './dom.js';
 import { button, choice, field, queueLink, row, text } from './components.js';
 import { dialog } from './dialog.js';
 import { pagedList } from './list.js';
-import { messageFields } from './send.js';
+import { messageFields } from './messagefields.js';
 import { cli, timestamp, until } from './format.js';
 
 const columns = ['Name', 'When', 'Sends to', 'Next run', 'User', ''];

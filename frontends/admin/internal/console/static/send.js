@@ -8,8 +8,6 @@ import { cli } from './format.js';
 import { messageFields } from './messagefields.js';
 import { publishResult } from './routing.js';
 
-export { messageFields };
-
 // followTarget adapts a message's fields to the destination in an input. describe returns the arguments of setTarget.
 function followTarget(input, message, describe) {
   async function update() {
