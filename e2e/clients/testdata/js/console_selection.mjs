@@ -120,6 +120,41 @@ async function checkNoWidening() {
   assert.deepEqual(await bodies("parked"), Array.from({ length: 10 }, (_, i) => `{"orderId":${110 + i}}`));
 }
 
+// checkMoveAll moves the ready messages while a more urgent one arrives.
+async function checkMoveAll() {
+  await api("queues", { name: "inbox", settings: { priority: true } });
+  await api("queues", { name: "archive" });
+  await send("inbox", "counted");
+  await open("inbox");
+  await says("1–1 of 1 message");
+  await button("Move messages").click();
+  await says("1 ready message will be moved.");
+  await api("queues/inbox/messages", { messages: [{ body: "later", priority: 9 }] });
+  await page.getByRole("dialog").getByRole("textbox").fill("archive");
+  await inDialog("Start").click();
+  await page.getByRole("cell", { name: "completed" }).waitFor();
+  assert.deepEqual([await bodies("archive"), await bodies("inbox")], [["counted"], ["later"]]);
+}
+
+// checkRedriveAll redrives the dead letters while another one arrives. One message has no source queue.
+async function checkRedriveAll() {
+  await api("queues", { name: "failed" });
+  await api("queues", { name: "work", settings: { dead_letter: { queue: "failed", max_receives: 3 } } });
+  await send("failed", "stray");
+  await send("work", "counted");
+  await settle("work", "dead_letter");
+  await open("failed");
+  await says("1–2 of 2 messages");
+  await button("Move messages").click();
+  await says("1 ready message will be moved. 1 ready message without a source queue will stay.");
+  await says("broker queue redrive");
+  await send("work", "later");
+  await settle("work", "dead_letter");
+  await inDialog("Start").click();
+  await page.getByRole("cell", { name: "completed" }).waitFor();
+  assert.deepEqual([await bodies("work"), await bodies("failed")], [["counted"], ["stray", "later"]]);
+}
+
 // checkBodies copies and downloads bodies, and purges their queue.
 async function checkBodies() {
   const long = `\ufeffstart\r\n${"ü".repeat(70_000)}`;
@@ -197,6 +232,8 @@ await run({
   async "--selection"() {
     await checkCopies();
     await checkNoWidening();
+    await checkMoveAll();
+    await checkRedriveAll();
   },
   async "--queue"() {
     await checkBodies();

@@ -47,7 +47,7 @@ export function taskDialog(queue, task, refresh, { title, label, done, about, to
   let limit = 0;
   // A move selects the same messages as a deletion, which needs no destination. A filter needs a condition.
   const trial = { ...task, ...(to && { delete: true }), filter: Object.keys(filter).length ? filter : unexpired };
-  const counted = countLine(() => dryRun(queue, trial), things, done, (announced, asOf) => {
+  const counted = countLine(() => dryRun(queue, trial), things, done, (announced, { as_of: asOf }) => {
     limit = announced;
     if (!filter.ref) filter = { as_of: asOf, ...filter };
     fill(conditions, filterText(filter));

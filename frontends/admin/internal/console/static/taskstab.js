@@ -5,6 +5,7 @@ import { confirmDiscards } from './discards.js';
 import { el, fill, set, sync } from './dom.js';
 import { button, choice, empty, field, queueHash, queueLink, reason, row, table, text } from './components.js';
 import { dialog, navigate } from './dialog.js';
+import { filterFlags } from './filter.js';
 import { age, cli, count, plural } from './format.js';
 
 const columns = ['Started', 'Action', 'State', 'Progress', '#Messages', ''];
@@ -65,16 +66,17 @@ export const amount = (n, history) => (history ? plural(n, 'entry', 'entries') :
 export const dryRun = (queue, task) => request('POST', path('queues', queue, 'tasks'), { ...task, dry_run: true });
 
 // countLine creates the line of a dialog that says how many things(n) "will be" done. load() returns the result of a dry
-// run. counted() then gets the number, or Infinity if it is only a lower bound, and the time of the count.
+// run. counted() then gets the number, or Infinity if it is only a lower bound, and that result.
 export function countLine(load, things, done, counted) {
   const line = el('strong', { role: 'status' });
   async function recount() {
     fill(line, 'Counting…');
     try {
-      const { matched, partial, skipped = 0, as_of: asOf } = await load();
+      const result = await load();
+      const { matched, partial, skipped = 0 } = result;
       fill(line, partial && 'At least ', `${things(matched - skipped)} will be ${done}.`,
         skipped > 0 && ` ${things(skipped)} without a source queue will stay.`);
-      counted?.(partial ? Infinity : matched - skipped, asOf);
+      counted?.(partial ? Infinity : matched - skipped, result);
       line.closest('dialog')?.querySelector('form').dispatchEvent(new Event('change')); // the form may be ready now
     } catch (err) {
       fill(line, `The count failed: ${reason(err)}. `, button('Count again', recount, 'plain'));
@@ -84,20 +86,30 @@ export function countLine(load, things, done, counted) {
   return line;
 }
 
-// moveDialog opens the dialog that moves the ready messages. It offers to return them to their source queues only if
-// the queue holds dead letters, or if "back" is true, which also preselects that.
+// countReady returns the result of a dry run for the ready messages, with the filter that selects them. Only a redrive
+// reads them all, to find those without a source queue.
+async function countReady(name, redrive) {
+  const first = await dryRun(name, { filter: { state: ['ready'] }, delete: true, count: 1 });
+  const { kind, stats } = await get(path('queues', name));
+  const state = kind === 'fifo' ? ['ready'] : ['ready', 'blocked'];
+  const filter = { state, as_of: first.as_of };
+  if (redrive) return { ...await dryRun(name, { filter }), filter };
+  return { matched: state.reduce((n, s) => n + (stats[s] ?? 0), 0), partial: stats.partial, filter };
+}
+
+// moveDialog opens the dialog that moves the ready messages that it has counted. It offers to return them to their
+// source queues only if the queue holds dead letters, or if "back" is true, which also preselects that.
 export async function moveDialog(name, back = false) {
   const tasks = path('queues', name, 'tasks');
   const way = choice([['to', 'Another queue']]);
   const to = text();
   const rate = el('input', { type: 'number', min: 0, max: 500, value: 0 });
   const target = field('Queue', to);
-  const limits = {}; // for each way, the number of messages that the dialog has announced
-  const line = (key, load) => countLine(load, (n) => plural(n, 'ready message'), 'moved', (n) => { limits[key] = n; });
-  const countReady = () => get(path('queues', name))
-    .then(({ kind, stats }) => ({ matched: stats.ready + (kind === 'fifo' ? 0 : stats.blocked ?? 0), partial: stats.partial }));
-  const counted = { to: line('to', countReady), back: el('span') };
-  const flags = () => ({ rate: rate.value === '0' ? '' : rate.value });
+  const announced = {}; // for each way, the limit and the filter
+  const line = (key) => countLine(() => countReady(name, key === 'back'), (n) => plural(n, 'ready message'), 'moved',
+    (limit, { filter }) => { announced[key] = { limit, filter }; });
+  const counted = { to: line('to'), back: el('span') };
+  const flags = () => ({ ...filterFlags(announced[way.value]?.filter ?? {}), rate: rate.value === '0' ? '' : rate.value });
   dialog({
     title: `Move messages out of ${name}`, label: 'Start',
     about: [[counted.to, counted.back], 'Ready messages are moved in the background and enqueued as new messages. The task continues if you close this page.'],
@@ -108,10 +120,10 @@ export async function moveDialog(name, back = false) {
       if (target.hidden) return cli('queue redrive', [name], flags());
       return to.value && cli('queue move', [name, to.value], flags());
     },
-    ready: () => limits[way.value] > 0,
+    ready: () => announced[way.value]?.limit > 0,
     async run() {
-      const limit = limits[way.value];
-      const task = { ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
+      const { limit, filter } = announced[way.value];
+      const task = { filter, ...(way.value === 'to' && { destination: to.value }), rate: Number(rate.value) };
       if (limit < Infinity) task.count = limit;
       await confirmDiscards(tasks, task);
       await request('POST', tasks, task);
@@ -121,7 +133,7 @@ export async function moveDialog(name, back = false) {
   });
   const hasDeadLetters = () => get(path('queues', name, 'failures')).then((page) => page.failures.some((g) => g.source), () => false);
   if (!back && !await hasDeadLetters()) return;
-  counted.back.append(line('back', () => dryRun(name, {})));
+  counted.back.append(line('back'));
   way.add(new Option('Source queues (redrive)', 'back', false, back));
   way.dispatchEvent(new Event('change', { bubbles: true }));
 }
