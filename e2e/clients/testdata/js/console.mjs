@@ -636,7 +636,7 @@ async function checkPayloads() {
   for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Schedules", "Definitions", "Backups"]) {
     await follow(tab);
     await page.locator(".tabs [aria-current]", { hasText: tab }).waitFor();
-    await page.locator("main .about").last().waitFor();
+    await page.locator("main .about:visible").last().waitFor();
     assert.doesNotMatch(await page.locator("main").innerText(), /cluster|shard/i);
   }
 }
