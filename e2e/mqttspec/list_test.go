@@ -10,7 +10,7 @@ import (
 )
 
 // statementList is the path of the page that lists the numbered requirements of the MQTT specifications.
-const statementList = "../../docs/contributing/mqtt-conformance.md"
+const statementList = "README.md"
 
 // specStatements returns the IDs of all numbered requirements ("normative statements") in the MQTT specifications. The
 // first string is for MQTT 5, and the second for MQTT 3.1.1. Each string is a space-separated list of ranges in the
@@ -49,7 +49,7 @@ func numbersOf(t *testing.T, sections string) (all []string) {
 	return all
 }
 
-// TestMQTTStatementsAreListed checks docs/contributing/mqtt-conformance.md. The page must list every numbered requirement of the
+// TestMQTTStatementsAreListed checks README.md. The page must list every numbered requirement of the
 // MQTT specifications once: as tested if a test case covers it, and under "Not tested" otherwise.
 func TestMQTTStatementsAreListed(t *testing.T) {
 	document, err := os.ReadFile(statementList)
