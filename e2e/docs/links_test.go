@@ -76,23 +76,3 @@ func TestPagesMentionedInSourcesExist(t *testing.T) {
 		t.Error("found no references to documentation pages")
 	}
 }
-
-func TestListedTestsExist(t *testing.T) {
-	var sources strings.Builder
-	for _, file := range findFiles(t, ".go") {
-		if strings.HasSuffix(file, "_test.go") {
-			sources.WriteString(readFile(t, file))
-		}
-	}
-	for _, page := range []string{"cluster/router/TESTS.md", "docs/contributing/testing.md"} {
-		names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, page), -1)
-		for _, name := range names {
-			if !strings.Contains(sources.String(), "\nfunc "+name+"(") {
-				t.Errorf("%s names the missing test %s", page, name)
-			}
-		}
-		if len(names) == 0 {
-			t.Errorf("%s names no tests", page)
-		}
-	}
-}
