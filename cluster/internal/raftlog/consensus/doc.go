@@ -18,4 +18,15 @@
 //   - Raft never sees a storage error, because it would panic.
 //
 // A Node is not safe for concurrent use.
+//
+// # Upgrading Raft
+//
+// The package relies on behaviors of etcd's Raft that its API does not promise. The tests in library_test.go fail if one
+// of them changes.
+//
+//   - storage.placeholderEntry: Raft takes an empty entry in place of an unreadable one, and passes it on only in a Ready.
+//   - Node.forgeHeartbeat: a heartbeat that the leader never sent keeps it in office, but commits and confirms nothing.
+//   - Node.shortenProbe: entries that are removed from a probe follow as soon as the follower has accepted it.
+//   - Node.forgeAppendResponse: a response with a higher term moves a node to that term, without a vote or a leader.
+//   - Node.reportThirdLink: Raft ignores the Reject field of a heartbeat's response.
 package consensus

@@ -137,7 +137,7 @@ func (n *Node) respondToSurvey(from uint64, m *Survey) {
 	n.Flush()
 	if n.raft != nil && n.state.Term < m.Term {
 		led := n.leader != nil
-		_ = n.raft.Step(&pb.Message{Type: pb.MsgAppResp.Enum(), From: new(from), To: new(n.c.ID), Term: new(m.Term)})
+		n.forgeAppendResponse(from, m.Term)
 		if n.state.Fence == 0 {
 			n.replaceLeader(led) // the last leader has the newest log
 		}
@@ -150,6 +150,13 @@ func (n *Node) respondToSurvey(from uint64, m *Survey) {
 		response := &Survey{Round: m.Round, Response: true, Term: n.c.Log.State().Term, Last: positionOf(n.c.Log.Last())}
 		n.c.Send(from, Message{Survey: response})
 	}})
+}
+
+// forgeAppendResponse moves this node to a higher term, without a vote or a leader. Raft has no call for that, but adopts
+// the higher term of a response, and then ignores the response itself because it does not lead.
+func (n *Node) forgeAppendResponse(from, term uint64) {
+	response := &pb.Message{Type: pb.MsgAppResp.Enum(), From: new(from), To: new(n.c.ID), Term: new(term)}
+	_ = n.raft.Step(response) // fails only for a sender that is not a voter
 }
 
 func (n *Node) finishSurvey(s *survey) {

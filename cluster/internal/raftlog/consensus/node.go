@@ -188,10 +188,16 @@ func (n *Node) SetConnected(peer uint64, connected bool) {
 // leader's heartbeats, so its progress counts as one.
 func (n *Node) Receiving(peer uint64) {
 	if n.leaderID == peer {
-		n.Step(peer, Message{Raft: &pb.Message{
-			Type: pb.MsgHeartbeat.Enum(), From: new(peer), To: new(n.c.ID), Term: new(n.state.Term),
-		}})
+		n.forgeHeartbeat(peer)
 	}
+}
+
+// forgeHeartbeat handles a heartbeat that the leader never sent. Raft responds to it, and the leader counts the response
+// toward its quorum. The heartbeat has no commit index and no context, so it commits nothing and confirms no ReadIndex.
+func (n *Node) forgeHeartbeat(leaderID uint64) {
+	n.Step(leaderID, Message{Raft: &pb.Message{
+		Type: pb.MsgHeartbeat.Enum(), From: new(leaderID), To: new(n.c.ID), Term: new(n.state.Term),
+	}})
 }
 
 // Step handles a message from another replica.
@@ -335,8 +341,7 @@ func (n *Node) deliver(messages ...*pb.Message) {
 			_ = n.raft.Step(m) // cannot fail for Raft's own messages
 		case n.fence.blocks(m):
 		case m.GetType() == pb.MsgHeartbeatResp:
-			// Raft does not use this field of a heartbeat's response, so it can tell the leader about the third link.
-			m.Reject = new(!n.connected[n.third(m.GetTo())])
+			n.reportThirdLink(m)
 			n.c.Send(m.GetTo(), Message{Raft: m})
 		case m.GetType() == pb.MsgSnap:
 			n.c.Send(m.GetTo(), Message{Raft: m})
@@ -348,8 +353,15 @@ func (n *Node) deliver(messages ...*pb.Message) {
 	}
 }
 
+// reportThirdLink tells the leader, in a heartbeat's response, whether this node lacks a stream to the other follower. Raft
+// does not use the Reject field of that message.
+func (n *Node) reportThirdLink(m *pb.Message) {
+	m.Reject = new(!n.connected[n.third(m.GetTo())])
+}
+
 // shortenProbe removes large entries from a message that looks for the end of a follower's log. Raft repeats that message
-// after every heartbeat, which would flood a slow link.
+// after every heartbeat, which would flood a slow link. Raft does not count a probe's entries as sent, so it sends the
+// removed ones as soon as the follower has accepted the probe, even an empty one.
 func (n *Node) shortenProbe(m *pb.Message) {
 	size := 0
 	for i, e := range m.GetEntries() {

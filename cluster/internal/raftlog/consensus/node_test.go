@@ -1,6 +1,7 @@
 package consensus_test
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"testing"
@@ -41,6 +42,39 @@ func (w *world) ticksToAppend() int {
 		w.advance()
 	}
 	return -1
+}
+
+// submitTo submits a request to the leader and settles the world. The results include those that arrive later.
+func (w *world) submitTo(leader *member, r consensus.Request) *[]consensus.Result {
+	var results []consensus.Result
+	r.Term = leader.node.LeaderTerm()
+	w.use(leader, func(n *consensus.Node) {
+		n.Submit(r, func(result consensus.Result) { results = append(results, result) })
+	})
+	w.settle()
+	return &results
+}
+
+// uncachedBytes is the size of a record that exceeds a member's cache, and is therefore always read from the disk.
+const uncachedBytes = 2000
+
+// nextAppend returns a request that appends a record of the given size to the leader's log.
+func nextAppend(leader *member, size int) consensus.Request {
+	end := leader.log.Last()
+	record := bytes.Repeat([]byte{'x'}, size)
+	return consensus.Request{Op: consensus.OpAppend, Generation: end.Generation, Seq: end.Last, Records: [][]byte{record}}
+}
+
+// eraseSegments overwrites the member's stored entries with zeros. The member notices only when it reads one.
+func (m *member) eraseSegments() {
+	names, err := m.disk.List(logDir)
+	must(err)
+	for _, name := range names {
+		if strings.HasSuffix(name, ".seg") {
+			m.disk.replace(name, make([]byte, len(m.disk.content(name))))
+		}
+	}
+	m.damaged = true
 }
 
 func TestBrokenStreamStartsAnElectionAtOnce(t *testing.T) {
@@ -108,21 +142,6 @@ func TestElectionEndsOnSlowDisks(t *testing.T) {
 	t.Error("there is no leader")
 }
 
-func TestLargeMessageInTransitCountsAsAHeartbeat(t *testing.T) {
-	w, leader, followers := healthyWorld()
-	term := leader.node.LeaderTerm()
-	for range 10 * electionTicks {
-		for _, m := range followers {
-			w.blocked[leader.id][m.id] = true
-			w.use(m, func(n *consensus.Node) { n.Receiving(leader.id) })
-		}
-		w.advance()
-	}
-	if got := leader.node.LeaderTerm(); got != term {
-		t.Errorf("the leader's term is %d, want %d", got, term)
-	}
-}
-
 // A snapshot of the whole disk looks like the original.
 func TestHeartbeatRevealsARolledBackDisk(t *testing.T) {
 	w, _, followers := healthyWorld()
@@ -163,6 +182,37 @@ func TestRejectedAppendsTakeNoSpace(t *testing.T) {
 	if w.counts["refusals"] != 5 || leader.log.Last() != last {
 		t.Errorf("after %d refusals, the log ends at %+v, want %+v", w.counts["refusals"], leader.log.Last(), last)
 	}
+}
+
+// raftlog.Client.Generation uses this request as a query.
+func TestReseedToGenerationZeroOnlyReportsTheBounds(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	last := leader.log.Last()
+	results := w.submitTo(leader, consensus.Request{Op: consensus.OpReseed})
+	want := consensus.Result{Outcome: consensus.Refused, Bounds: last.Bounds}
+	if len(*results) != 1 || (*results)[0] != want {
+		t.Errorf("the results are %+v, want %+v", *results, want)
+	}
+	if got := leader.log.Last(); got != last {
+		t.Errorf("the log ends at %+v, want %+v", got, last)
+	}
+}
+
+func TestResentAppendGetsNoResponseFromAnUnreadableLog(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	node := leader.node
+	request := nextAppend(leader, uncachedBytes)
+	w.submitTo(leader, request)
+	leader.eraseSegments()
+
+	request.Resent = true
+	if results := w.submitTo(leader, request); len(*results) != 0 {
+		t.Errorf("the results are %+v, want none, so that the client asks the next leader", *results)
+	}
+	if err := node.Err(); !errors.Is(err, wal.ErrDamaged) {
+		t.Errorf("the leader has the error %v, want ErrDamaged", err)
+	}
+	w.recover()
 }
 
 func TestDeposedLeaderRefusesNothing(t *testing.T) {

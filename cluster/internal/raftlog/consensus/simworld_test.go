@@ -104,6 +104,7 @@ type world struct {
 	clients [2]client
 	oracle  oracle
 	counts  map[string]int
+	onSend  func(consensus.Message) // if set, sees every message that a member sends
 }
 
 func newWorld(seed uint64, f flaw) *world {
@@ -193,6 +194,9 @@ func (w *world) send(from, to uint64, m consensus.Message) {
 		s.Last = consensus.Position{}
 	} else if s != nil && w.flaw == noNewTerm {
 		s.Term = 0
+	}
+	if w.onSend != nil {
+		w.onSend(m)
 	}
 	if w.members[to].log != nil {
 		w.links[from][to] = append(w.links[from][to], m)

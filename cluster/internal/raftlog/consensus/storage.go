@@ -37,13 +37,20 @@ func (s *storage) Entries(lo, hi, maxBytes uint64) ([]*pb.Entry, error) {
 	}
 	if err != nil {
 		s.fail(err)
-		term, _ := s.log.Term(lo)
-		return []*pb.Entry{{Index: new(lo), Term: new(term)}}, nil
+		return []*pb.Entry{s.placeholderEntry(lo)}, nil
 	}
 	n := min(uint64(len(entries)), hi-lo)
 	return entries[:n:n], nil
 }
 
+// placeholderEntry returns an empty stand-in for an unreadable entry. Raft panics if Entries fails, but it passes an entry on
+// only in a Ready, which the node discards once fail has been called.
+func (s *storage) placeholderEntry(index uint64) *pb.Entry {
+	term, _ := s.log.Term(index)
+	return &pb.Entry{Index: new(index), Term: new(term)}
+}
+
+// fail records a failure to read, which stops the node at the next Flush.
 func (s *storage) fail(err error) {
 	if s.err == nil {
 		s.err = err
