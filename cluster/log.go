@@ -101,11 +101,13 @@ func (e *WrongLastError) Error() string { return fmt.Sprintf("last sequence of t
 
 // LastSeq returns the sequence number of the log's newest record, or 0 if nothing was ever appended. Unlike Log.Info,
 // it accepts an answer only from a leader of the log, so it fails during an election.
+//
+// It is a query that poses as a write: an append that the log always refuses. The refusal stores nothing, and its
+// WrongLastError is never stale.
 func LastSeq(ctx context.Context, log Log) (uint64, error) {
-	// Try to append far past the end. The append fails with an error that holds the last sequence number.
-	const beyond = 1 << 56
+	const unreachableSeq = 1 << 56 // no log gets this long
 	pad := Record{Kind: KindPad, Epoch: 1}
-	_, err := log.AppendAtomic(ctx, beyond, [][]byte{pad.Append(nil)})
+	_, err := log.AppendAtomic(ctx, unreachableSeq, [][]byte{pad.Append(nil)})
 	if wrong, ok := errors.AsType[*WrongLastError](err); ok {
 		return wrong.Last, nil
 	}

@@ -241,8 +241,12 @@ func (c *Client) awaitLeader(ctx context.Context, other string) (string, error) 
 }
 
 // Generation returns the log's current generation. It waits for a quorum until ctx ends.
+//
+// It is a query that poses as a write: a reseed that the leader always refuses. A refusal stores nothing, and unlike the
+// response to opInfo, it is never stale.
 func (c *Client) Generation(ctx context.Context) (uint32, error) {
-	r, err := c.reseed(ctx, consensus.OpReseed, 0) // changes nothing, because every generation is higher
+	const beforeFirstGeneration = 0
+	r, err := c.reseed(ctx, consensus.OpReseed, beforeFirstGeneration)
 	if err != nil {
 		return 0, err
 	}

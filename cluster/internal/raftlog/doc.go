@@ -13,6 +13,12 @@
 //
 // A client reads from its own node's replica while that has a leader, and otherwise from the leader.
 //
+// # Queries that pose as writes
+//
+// The leader responds to opInfo from its own state, which is stale if it has been deposed. It refuses a change only after a
+// quorum has confirmed its leadership, and the refusal holds the log's bounds. [Client.Generation] and cluster.LastSeq need
+// current bounds, so each requests a change whose condition never holds. Neither stores anything.
+//
 // # Lock order
 //
 // Replica.mu and Client.mu are never held together, so a disk that blocks a replica does not block the appends of its node.
