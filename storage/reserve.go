@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // The files of a Reserve, and their sizes.
@@ -107,7 +109,7 @@ func (r *Reserve) HasRoom(resuming bool) bool {
 	if usage.AvailBytes < 2*floor {
 		return false
 	}
-	if isNoSpace(errors.Join(r.allocate(probeName, floor), r.o.FS.Remove(r.path(probeName)))) {
+	if errmatch.NoSpace(errors.Join(r.allocate(probeName, floor), r.o.FS.Remove(r.path(probeName)))) {
 		r.release(runReserveName)
 		return false
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // fileOnFullDisk rejects every write and counts the calls to Close.
@@ -32,10 +34,10 @@ func TestTableIsClosedOnceAfterRunningOutOfSpace(t *testing.T) {
 		table := vfs.NewSyncingFile(newTableWriter(file), vfs.SyncingFileOptions{}) // Pebble wraps each table like this
 		_, err = table.Write([]byte("buffered"))
 		noError(t, err)
-		if fail != nil && !isNoSpace(fail(table)) {
+		if fail != nil && !errmatch.NoSpace(fail(table)) {
 			t.Errorf("%s did not report the full disk", name)
 		}
-		if err := table.Close(); !isNoSpace(err) || file.closes != 1 {
+		if err := table.Close(); !errmatch.NoSpace(err) || file.closes != 1 {
 			t.Errorf("failed %s: Close returned %v and closed the file %d times, want ENOSPC and once", name, err, file.closes)
 		}
 	}

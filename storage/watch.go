@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -156,7 +157,7 @@ func (w *watcher) maxLogBytes() uint64 {
 
 // onExhausted records that a write ran out of space or file descriptors. It never blocks.
 func (w *watcher) onExhausted(err error) {
-	if isNoSpace(err) {
+	if errmatch.NoSpace(err) {
 		w.noSpaceAt.Store(max(int64(time.Since(w.db.openedAt)), 1))
 	}
 	w.wake()

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -218,13 +216,4 @@ func (r *Replica) maintain(ctx context.Context, log *wal.Log) {
 			r.update(func(n *consensus.Node) { n.Stop(syscall.ENOSPC) })
 		}
 	}
-}
-
-// isNoSpace reports whether err means a full disk or an exceeded quota.
-func isNoSpace(err error) bool {
-	codes := []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT}
-	if runtime.GOOS == "windows" {
-		codes = append(codes, 39, 112, 1295) // ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL, ERROR_DISK_QUOTA_EXCEEDED
-	}
-	return slices.ContainsFunc(codes, func(code syscall.Errno) bool { return errors.Is(err, code) })
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
 	"github.com/leasemq/broker/cluster/internal/transport"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/inflight"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
@@ -301,7 +302,7 @@ func describe(err error) string {
 	switch {
 	case err == nil:
 		return ""
-	case isNoSpace(err):
+	case errmatch.NoSpace(err):
 		return "this node's disk is full, so its log replica is stopped; it resumes when you free some space"
 	case errors.Is(err, errStopping):
 		return err.Error()
