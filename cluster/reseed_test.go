@@ -127,7 +127,7 @@ func (w *reseedCluster) follow(db *storage.DB) error {
 
 func (w *reseedCluster) digest(db *storage.DB) [32]byte {
 	w.t.Helper()
-	_, sum, err := db.Digest(w.t.Context())
+	_, sum, err := db.DigestAt(w.t.Context(), 0, 0)
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -37,15 +37,9 @@ type digestWaiter struct {
 	got chan *pebble.Snapshot // receives a snapshot as soon as that position has been applied; capacity 1
 }
 
-// Digest returns the last applied position and a hash of all replicated keys and values. Two databases that applied the
-// same log records have the same hash, even if they grouped the records into different batches.
-//
-// To limit its load on the node, Digest sleeps for about half of its running time.
-func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte, error) {
-	return d.DigestAt(ctx, 0, 0)
-}
-
-// DigestAt waits until the database reaches log position seq, and then hashes its state as Digest does.
+// DigestAt waits until the database reaches log position seq, and then returns the position and a hash of all
+// replicated keys and values. Two databases that applied the same log records have the same hash, even if they grouped the
+// records into different batches. To limit its load on the node, DigestAt sleeps for about half of its running time.
 //
 // Callers must check the returned position, which can differ from seq for two reasons:
 //   - Log records are applied in batches. The hash is taken after the first batch that reaches or passes seq.

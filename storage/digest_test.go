@@ -12,7 +12,7 @@ import (
 
 func mustDigest(t tb, d *DB) (change.LogPosition, [32]byte) {
 	t.Helper()
-	p, sum, err := d.Digest(context.Background())
+	p, sum, err := d.DigestAt(context.Background(), 0, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,8 +138,8 @@ func TestDigestCancellationAndLimit(t *testing.T) {
 	}
 	gone, cancel := context.WithCancel(context.Background())
 	cancel()
-	if _, _, err := d.Digest(gone); !errors.Is(err, context.Canceled) {
-		t.Errorf("Digest with a canceled context returned %v, want context.Canceled", err)
+	if _, _, err := d.DigestAt(gone, 0, 0); !errors.Is(err, context.Canceled) {
+		t.Errorf("DigestAt with a canceled context returned %v, want context.Canceled", err)
 	}
 	if _, _, err := d.DigestAt(gone, 100, time.Hour); !errors.Is(err, context.Canceled) {
 		t.Errorf("DigestAt with a canceled context returned %v, want context.Canceled", err)
@@ -152,7 +152,7 @@ func TestDigestCancellationAndLimit(t *testing.T) {
 		}()
 	}
 	waitFor(t, func() bool { return waiting(d) == maxDigests })
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, errTooManyDigests) {
+	if _, _, err := d.DigestAt(context.Background(), 0, 0); !errors.Is(err, errTooManyDigests) {
 		t.Errorf("with %d digests already running: %v, want errTooManyDigests", maxDigests, err)
 	}
 	if err := d.Close(); err != nil {
@@ -163,8 +163,8 @@ func TestDigestCancellationAndLimit(t *testing.T) {
 			t.Errorf("a digest interrupted by Close returned %v, want ErrStopped", err)
 		}
 	}
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrStopped) {
-		t.Errorf("Digest after Close returned %v, want ErrStopped", err)
+	if _, _, err := d.DigestAt(context.Background(), 0, 0); !errors.Is(err, change.ErrStopped) {
+		t.Errorf("DigestAt after Close returned %v, want ErrStopped", err)
 	}
 }
 
@@ -175,8 +175,8 @@ func TestDigestReportsCorruption(t *testing.T) {
 	if err := d.pebble.Set([]byte(keyPosition), []byte{99}, nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := d.Digest(context.Background()); !errors.Is(err, change.ErrCorrupt) {
-		t.Errorf("Digest returned %v, want ErrCorrupt", err)
+	if _, _, err := d.DigestAt(context.Background(), 0, 0); !errors.Is(err, change.ErrCorrupt) {
+		t.Errorf("DigestAt returned %v, want ErrCorrupt", err)
 	}
 	if _, err := d.Checkpoint("copy"); !errors.Is(err, change.ErrCorrupt) {
 		t.Errorf("Checkpoint returned %v, want ErrCorrupt", err)

@@ -10,7 +10,7 @@ import (
 func TestHistoryKeepsTheLatestTransitions(t *testing.T) {
 	o := replicated(onMem())
 	d, _ := mustOpen(t, o)
-	_, empty, err := d.Digest(t.Context())
+	_, empty, err := d.DigestAt(t.Context(), 0, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestHistoryKeepsTheLatestTransitions(t *testing.T) {
 		t.Errorf("History = %d transitions up to %+v, %v; want the last %d", len(h.Transitions), h.At, err, historySlots)
 	}
 	// History entries must not affect the digest. They are node-local, so nodes with the same data can have different entries.
-	if _, sum, err := d.Digest(t.Context()); err != nil || sum != empty {
+	if _, sum, err := d.DigestAt(t.Context(), 0, 0); err != nil || sum != empty {
 		t.Errorf("the history changed the digest (error %v)", err)
 	}
 }

@@ -56,7 +56,7 @@ type Conn struct {
 	// Set by ClaimClientID.
 	clientID  string
 	clientKey string // the client ID with the user's scope; see userScope
-	publisher string
+	publisher string // for core.TopicPublish.From, by which no-local subscriptions skip the client's own messages
 
 	openTxs    atomic.Int32
 	described  atomic.Uint64 // number of consumer IDs that have been generated
@@ -98,10 +98,6 @@ func (c *Conn) Session() string { return c.session }
 
 // publisherPrefix names no frontend, because a client can resume a no-local durable subscription through another one.
 const publisherPrefix = "destination:"
-
-// Publisher returns the value for core.TopicPublish.From. The core uses it for no-local subscriptions, which must not
-// receive the client's own messages. The caller may hold the connection's lock.
-func (c *Conn) Publisher() string { return c.publisher }
 
 // addSubscriber records that the connection has a new consumer on a durable subscription's queue, for the sessions API.
 func (c *Conn) addSubscriber(queue string) error {

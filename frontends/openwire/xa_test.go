@@ -1,6 +1,7 @@
 package openwire_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
@@ -20,7 +21,15 @@ const (
 )
 
 func xid(n int) wire.TransactionID {
-	return wire.TransactionID{XID: wire.NewXID(1, fmt.Append(nil, n), []byte{1})}
+	const format, present = 1, 1
+	encoded := binary.BigEndian.AppendUint32(nil, format)
+	global, branch := fmt.Append(nil, n), []byte{1}
+	for _, part := range [][]byte{global, branch} {
+		encoded = append(encoded, present)
+		encoded = binary.BigEndian.AppendUint32(encoded, uint32(len(part)))
+		encoded = append(encoded, part...)
+	}
+	return wire.TransactionID{XID: wire.XID(encoded)}
 }
 
 func xa(n int, op wire.TransactionOperation) *wire.TransactionInfo {

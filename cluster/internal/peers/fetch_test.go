@@ -74,7 +74,7 @@ func (s *state) applyTo(seq uint64) {
 
 func (s *state) digest() Digest {
 	s.t.Helper()
-	at, sum, err := s.db.Digest(s.t.Context())
+	at, sum, err := s.db.DigestAt(s.t.Context(), 0, 0)
 	if err != nil {
 		s.t.Fatal(err)
 	}

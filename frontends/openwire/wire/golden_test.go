@@ -15,6 +15,15 @@ const (
 	sampleConnection = ConnectionID("ID:host-1:1")
 )
 
+// newXID returns the XID with the given format, global transaction ID and branch qualifier.
+func newXID(format int32, global, branch []byte) XID {
+	var c codec
+	c.int32(&format)
+	c.bytes(&global)
+	c.bytes(&branch)
+	return XID(c.buf)
+}
+
 // golden is a line of testdata/golden.txt, which testdata/Golden.java generates.
 type golden struct {
 	name    string
@@ -82,7 +91,7 @@ func samples(version int) map[string]Command {
 		"BridgeConsumerInfo":     &ConsumerInfo{ConsumerID: consumer, NetworkSubscription: true},
 		"ProducerInfo":           &ProducerInfo{ProducerID: producer, Destination: queue, WindowSize: 1},
 		"TransactionInfo":        &TransactionInfo{Header{}, conn, tx, TxRollback},
-		"XATransactionInfo":      &TransactionInfo{Header{}, conn, TransactionID{XID: NewXID(1, []byte{1}, []byte{2})}, TxPrepare},
+		"XATransactionInfo":      &TransactionInfo{Header{}, conn, TransactionID{XID: newXID(1, []byte{1}, []byte{2})}, TxPrepare},
 		"DestinationInfo":        removal,
 		"RemoveSubscriptionInfo": &RemoveSubscriptionInfo{Header{}, conn, "durable", "client"},
 		"KeepAliveInfo":          &KeepAliveInfo{},

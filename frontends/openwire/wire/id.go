@@ -78,15 +78,6 @@ type XID string
 // maxXIDBytes bounds an encoded XID. The XA specification allows 64 bytes for each of its two parts.
 const maxXIDBytes = 512
 
-// NewXID returns the XID with the given format, global transaction ID and branch qualifier.
-func NewXID(format int32, global, branch []byte) XID {
-	var c codec
-	c.int32(&format)
-	c.bytes(&global)
-	c.bytes(&branch)
-	return XID(c.buf)
-}
-
 // IsZero reports whether id names no transaction.
 func (id TransactionID) IsZero() bool { return id == TransactionID{} }
 
