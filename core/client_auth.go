@@ -229,8 +229,8 @@ const (
 	subscribePermission
 )
 
-// OnQueue requires every verb in v on the queue, or any one verb if v is 0. To read the consumer queue of a virtual
-// topic, the client must also be allowed to subscribe to that topic. A [QueueGuard] applies too.
+// OnQueue requires every verb in v on the queue, or any one verb for access.See. To read the consumer queue of a
+// virtual topic, the client must also be allowed to subscribe to that topic. A [QueueGuard] applies too.
 func OnQueue(v access.Verb, name string) Permission { return Permission{queuePermission, v, name} }
 
 // OnTopic requires every verb in v on every topic that the filter matches. Nobody may write to the topics that a plugin
@@ -303,7 +303,24 @@ func (c *Client) checkTopicWith(r *access.Rights, v access.Verb, filter string) 
 
 // authorize checks the client's permissions on a queue, and records any denial in the audit log. For an internal queue
 // (see ReservedQueue), it checks ownership instead, because the queue's frontend does its own access checks.
-func (c *Client) authorize(v access.Verb, name string) error { return c.auditDenial(c.check(v, name)) }
+func (c *Client) authorize(v access.Verb, name string) (permit, error) {
+	return permit{c, name}, c.auditDenial(c.check(v, name))
+}
+
+// authorizeAttach checks that c may see the queue. Unlike a receive, it records no denial in the audit log.
+func (c *Client) authorizeAttach(name string) (permit, error) {
+	return permit{c, name}, c.check(access.See, name)
+}
+
+// authorizeOwner is like authorize for an internal queue, and permits any other name.
+func (c *Client) authorizeOwner(v access.Verb, name string) (permit, error) {
+	return permit{c, name}, c.auditDenial(c.checkOwner(v, name))
+}
+
+// authorizeTopic is like Authorize for a permission on topics.
+func (c *Client) authorizeTopic(p Permission) (permit, error) {
+	return permit{client: c}, c.Authorize(p)
+}
 
 // check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial is not recorded in
 // the audit log.
@@ -319,7 +336,7 @@ func (c *Client) check(v access.Verb, name string) error {
 func (c *Client) checkOwner(v access.Verb, name string) error {
 	p := &c.principal
 	operatorMay := p.Operator && v&access.Write == 0
-	brokerMay := p.Broker && (v == 0 || operatorMay)
+	brokerMay := p.Broker && (v == access.See || operatorMay)
 	mayUse := hasAnyPrefix(name, p.OwnedPrefixes) || brokerMay
 	if !c.ReservedQueue(name) || mayUse && !c.engine.isHistory(name) {
 		return nil
@@ -332,27 +349,28 @@ func (c *Client) checkOwner(v access.Verb, name string) error {
 
 // authorizeBind checks that c may bind the queue to the given topic filter. If permission is denied, the caller must
 // record that in the audit log.
-func (c *Client) authorizeBind(filter, name string) error {
+func (c *Client) authorizeBind(filter, name string) (permit, error) {
 	if err := c.check(access.Manage|access.Write, name); err != nil {
-		return err
+		return permit{}, err
 	}
-	return c.checkSubscribe(filter)
+	return permit{c, name}, c.checkSubscribe(filter)
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination or filter returns dead letters to their
 // original queues, and needs only the Manage permission on the source queue. Any other task also needs Read on the
 // source, since even a filter's count reveals content, and Write on the destination if it has one.
-func (c *Client) authorizeMove(o *MoveOptions) error {
+func (c *Client) authorizeMove(o *MoveOptions) (permit, error) {
 	if o.Destination == "" && o.Filter.IsZero() {
 		return c.authorize(access.Manage, o.Source)
 	}
-	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil || o.Destination == "" {
-		return err
+	allowed, err := c.authorize(access.Manage|access.Read, o.Source)
+	if err != nil || o.Destination == "" {
+		return allowed, err
 	}
 	if err := c.check(access.Write, o.Destination); err != nil {
-		return c.auditDenial(err)
+		return permit{}, c.auditDenial(err)
 	}
-	return c.auditDenial(c.checkUnvalidated(o.Destination, Target{Queue: o.Source}))
+	return allowed, c.auditDenial(c.checkUnvalidated(o.Destination, Target{Queue: o.Source}))
 }
 
 // authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs
@@ -456,9 +474,10 @@ func (e *Engine) mayPassTo(rec *record.Queue, to settings.Destination) bool {
 // create it, authorizeDeclare returns that queue and a nil error.
 func (c *Client) authorizeDeclare(
 	ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding,
-) (existing Queue, err error) {
-	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
-		return Queue{}, c.auditDenial(err)
+) (allowed permit, existing Queue, err error) {
+	allowed, err = c.authorizeOwner(access.Manage|access.Write, name)
+	if err != nil {
+		return permit{}, Queue{}, err
 	}
 	err = c.check(access.Manage, name)
 	if err == nil {
@@ -478,26 +497,26 @@ func (c *Client) authorizeDeclare(
 	}
 	for i := range bindings {
 		if err == nil {
-			err = c.authorizeBind(bindings[i].Filter, name)
+			_, err = c.authorizeBind(bindings[i].Filter, name)
 		}
 	}
 	if err == nil {
-		return Queue{}, nil
+		return allowed, Queue{}, nil
 	}
-	if c.check(0, name) != nil {
-		return Queue{}, c.auditDenial(err)
+	if c.check(access.See, name) != nil {
+		return permit{}, Queue{}, c.auditDenial(err)
 	}
 	existing, lookupErr := c.Touch(ctx, name)
-	if errors.Is(lookupErr, ErrShardUnavailable) && c.homeRouter() != nil {
+	if errors.Is(lookupErr, ErrShardUnavailable) && c.routed(onHomeShard, name) {
 		// An existing queue can be declared while the home shard is down.
 		if q, err := c.Local().Queue(ctx, name); err == nil {
-			return q, nil
+			return allowed, q, nil
 		}
 	}
 	if errors.Is(lookupErr, ErrNoQueue) {
-		return Queue{}, c.auditDenial(err)
+		return permit{}, Queue{}, c.auditDenial(err)
 	}
-	return existing, lookupErr
+	return allowed, existing, lookupErr
 }
 
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
@@ -568,18 +587,18 @@ const replyTopicPrefix = match.ReplyTopicPrefix
 // A client needs no permission to publish to a temporary reply topic that is still in use. Knowing the topic's name is
 // enough. Such a publish has two restrictions if the ACL would have denied it: it cannot be stored, as a retained or
 // delayed message is, and it reaches only the client that owns the topic.
-func (c *Client) authorizePublish(p *TopicPublish) error {
+func (c *Client) authorizePublish(p *TopicPublish) (permit, error) {
 	if c.principal.Broker && countExternal(p.Messages) == 0 {
-		return nil // the broker's own messages may use reserved topics
+		return permit{client: c}, nil // the broker's own messages may use reserved topics
 	}
 	delayed := func(m Message) bool { return m.Delay > 0 }
 	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain && !slices.ContainsFunc(p.Messages, delayed) {
 		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
 			p.ownerOnly = true
-			return nil
+			return permit{client: c}, nil
 		}
 	}
-	return c.Authorize(OnTopic(access.Write, p.Topic))
+	return c.authorizeTopic(OnTopic(access.Write, p.Topic))
 }
 
 func (c *Client) isLiveReplyTopic(topic string) bool {

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,9 +39,8 @@ func (c *Client) declare(
 	ctx context.Context, group *CommitGroup, name string, cfg settings.QueueConfig, bindings []Binding,
 ) (Queue, bool, error) {
 	cfg.FillDefaults()
-	if r := c.router(); r != nil && c.engine.shard == HomeShard {
-		// The router calls back with c.Local(), which is authorized below.
-		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
+	if err := c.catalogSuspended(); err != nil {
+		return Queue{}, false, err
 	}
 	if !settings.ValidQueueName(name) {
 		return Queue{}, false, invalidName(name)
@@ -52,16 +52,31 @@ func (c *Client) declare(
 		return Queue{}, false, err
 	}
 	all := c.engine.names.appendVirtualBindings(bindings, name)
-	if existing, err := c.authorizeDeclare(ctx, name, &cfg, all); err != nil || existing.Name != "" {
+	allowed, existing, err := c.authorizeDeclare(ctx, name, &cfg, all)
+	if err != nil {
 		return existing, false, err
 	}
-	if r := c.homeRouter(); r != nil {
+	// On the home shard, the router waits until the partitions have the queue, even an existing one.
+	needsRouter := existing.Name == "" || c.engine.shard == HomeShard
+	if r := allowed.router(onAnyShard); r != nil && needsRouter {
 		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
+	}
+	if existing.Name != "" {
+		return existing, false, nil
 	}
 	if err := c.engine.sizes.checkSizeSetting(&cfg); err != nil {
 		return Queue{}, false, err
 	}
 	return c.engine.declare(ctx, c, group, name, cfg, all)
+}
+
+// catalogSuspended returns the error of [Router.Suspended] on the home shard. For the creation or deletion of a queue, it
+// takes precedence over a denial, which may rest on the shard's outdated data.
+func (c *Client) catalogSuspended() error {
+	if c.engine.shard != HomeShard || c.isLocal {
+		return nil
+	}
+	return c.engine.suspended()
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
@@ -70,14 +85,15 @@ func (c *Client) declare(
 // The queue delivers in publish order and ignores delays and priorities. It holds 64 MiB by default. If cfg.Overflow is
 // settings.OverflowClose, the first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
-	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
-		return Queue{}, c.auditDenial(err)
+	allowed, err := c.authorizeOwner(access.Manage|access.Write, name)
+	if err != nil {
+		return Queue{}, err
 	}
 	deadLetterQueue := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name)
 	if err := c.checkUnvalidated(deadLetterQueue, Target{Queue: name}); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}
 	return c.engine.declareMemory(c, name, cfg, o, closed)
@@ -90,10 +106,11 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 //
 // Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
-	if err := c.authorize(access.Manage, name); err != nil {
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
 		return Queue{}, err
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.Configure(ctx, c, name, func(cfg *settings.QueueConfig) error {
 			before := cfg.Clone()
 			if err := edit(cfg); err != nil {
@@ -102,7 +119,7 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*settings
 			return c.auditDenial(c.authorizeConfigure(name, &before, cfg))
 		})
 	}
-	if r := c.router(); r != nil {
+	if r := allowed.router(onAnyShard); r != nil {
 		return r.Configure(ctx, c, name, edit)
 	}
 	return c.engine.configure(ctx, c, name, edit)
@@ -110,11 +127,12 @@ func (c *Client) Configure(ctx context.Context, name string, edit func(*settings
 
 // Queue returns the description of a queue, or ErrNoQueue.
 func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Queue(ctx, c, name)
-	}
-	if err := c.authorize(0, name); err != nil {
+	allowed, err := c.authorize(access.See, name)
+	if err != nil {
 		return Queue{}, err
+	}
+	if r := allowed.router(onHomeShard); r != nil {
+		return r.Queue(ctx, c, name)
 	}
 	return c.engine.lookUp(ctx, name)
 }
@@ -122,11 +140,12 @@ func (c *Client) Queue(ctx context.Context, name string) (Queue, error) {
 // Touch looks up a queue by name and restarts its idle period. Use it to find a queue that the client is about to use,
 // so that the queue does not expire in between.
 func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Touch(ctx, c, name)
-	}
-	if err := c.authorize(0, name); err != nil {
+	allowed, err := c.authorize(access.See, name)
+	if err != nil {
 		return Queue{}, err
+	}
+	if r := allowed.router(onHomeShard); r != nil {
+		return r.Touch(ctx, c, name)
 	}
 	return c.engine.touch(ctx, name)
 }
@@ -134,7 +153,7 @@ func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 // Queues lists up to max queue names that start with prefix and sort after the given name. It omits queues that the
 // client has no permission to see.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
-	if r := c.homeRouter(); r != nil {
+	if r := c.unchecked().router(onHomeShard); r != nil {
 		return r.Queues(ctx, c, prefix, after, max)
 	}
 	return c.engine.queueNames(ctx, c, prefix, after, max)
@@ -146,10 +165,11 @@ func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]s
 // The counters of a partitioned queue are sums. If a partition cannot be reached, Stats returns the sums of the other
 // partitions together with ErrShardUnavailable.
 func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
-	if err := c.authorize(0, name); err != nil {
+	allowed, err := c.authorize(access.See, name)
+	if err != nil {
 		return QueueStats{}, err
 	}
-	if r := c.routerFor(name); r != nil {
+	if r := allowed.router(onPartitions); r != nil {
 		return r.Stats(ctx, c, name)
 	}
 	return c.engine.stats(name)
@@ -165,10 +185,11 @@ func (c *Client) Stats(ctx context.Context, name string) (QueueStats, error) {
 // A partitioned queue is purged only if all partitions can be reached. If a shard is lost during the purge, the error
 // is ErrOutcomeUnknown.
 func (c *Client) Purge(ctx context.Context, name string) error {
-	if r := c.routerFor(name); r != nil {
-		if err := c.authorize(access.Manage, name); err != nil {
-			return err
-		}
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return err
+	}
+	if r := allowed.router(onPartitions); r != nil {
 		return r.Purge(ctx, c, name)
 	}
 	return c.engine.purgeIf(ctx, c, name, func(*queue) (bool, error) { return true, nil })
@@ -176,12 +197,11 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 
 // Delete removes a queue, its messages and its history. Waiting receives return ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
-	if c.homeRouter() != nil {
-		if err := c.authorize(access.Manage, name); err != nil {
-			return err
-		}
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return cmp.Or(c.catalogSuspended(), err)
 	}
-	if r := c.router(); r != nil {
+	if r := allowed.router(onAnyShard); r != nil {
 		return r.Delete(ctx, c, name)
 	}
 	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
@@ -219,11 +239,15 @@ func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
 		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty",
 			ErrInvalidArgument, HomeShard)
 	}
-	if r := c.router(); r != nil {
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return cmp.Or(c.catalogSuspended(), err)
+	}
+	if r := allowed.router(onAnyShard); r != nil {
 		return r.DeleteIfEmpty(ctx, c, name)
 	}
 	var refusal error
-	err := c.engine.delete(ctx, c, name, func(q *queue) bool {
+	err = c.engine.delete(ctx, c, name, func(q *queue) bool {
 		refusal = q.checkEmptyLocked()
 		return refusal == nil
 	})
@@ -235,13 +259,14 @@ func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
 
 func (c *Client) deleteIfUnused(ctx context.Context, name string) error {
 	e := c.engine
-	if c.router() == nil {
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return err
+	}
+	if allowed.router(onAnyShard) == nil {
 		return e.delete(ctx, c, name, func(q *queue) bool {
 			return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0
 		})
-	}
-	if err := c.authorize(access.Manage, name); err != nil {
-		return err
 	}
 	st, err := c.Stats(ctx, name)
 	if err != nil {
@@ -256,7 +281,7 @@ func (c *Client) deleteIfUnused(ctx context.Context, name string) error {
 // Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names
 // that the client may see, starting after the given name.
 func (c *Client) Sources(ctx context.Context, name, after string, max int) ([]string, error) {
-	if err := c.authorize(0, name); err != nil {
+	if _, err := c.authorize(access.See, name); err != nil {
 		return nil, err
 	}
 	return c.engine.sourceNames(ctx, c, name, after, max)
@@ -287,21 +312,44 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 		return MoveTask{}, fmt.Errorf("%w: choose the entries of the history with IDs or a filter", ErrInvalidArgument)
 	}
 	o = o.WithDefaults()
-	if r := c.router(); r != nil && !o.History {
-		if err := c.checkMove(o); err != nil {
-			return MoveTask{}, err
-		}
+	allowed, err := c.checkMove(o)
+	if err != nil {
+		return MoveTask{}, err
+	}
+	if r := allowed.router(onAnyShard); r != nil && !o.History {
 		return r.StartMove(ctx, c, o)
 	}
-	if err := c.checkMove(o); err != nil || o.CheckOnly {
-		return MoveTask{}, err
+	if o.CheckOnly {
+		return MoveTask{}, nil
 	}
 	return c.engine.startMove(ctx, c, o)
 }
 
 // checkMove checks the options of a task and the client's permissions. If the task is routed, it leaves the check of the
 // queues to the home shard, because this shard may not have them.
-func (c *Client) checkMove(o MoveOptions) error {
+func (c *Client) checkMove(o MoveOptions) (permit, error) {
+	if err := checkMoveOptions(o); err != nil {
+		return permit{}, err
+	}
+	if err := c.authorizeFilter(o.Source, &o.Filter, o.History); err != nil {
+		return permit{}, err
+	}
+	allowed, err := c.authorizeMove(&o)
+	if err != nil {
+		return permit{}, err
+	}
+	if o.Filter.NeedsFormat8() && !o.CheckOnly {
+		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without a condition
+			return permit{}, err
+		}
+	}
+	if routed := c.routed(onAnyShard, o.Source) && !o.History; routed || o.Destination == "" {
+		return allowed, nil
+	}
+	return allowed, c.engine.checkMoveTarget(&o)
+}
+
+func checkMoveOptions(o MoveOptions) error {
 	f := &o.Filter
 	texts := append([]string{f.Text, f.LooseText, f.Selector, f.Group, f.Source, f.Cause}, f.IDs...)
 	switch {
@@ -314,33 +362,18 @@ func (c *Client) checkMove(o MoveOptions) error {
 	case !utf8.ValidString(strings.Join(texts, " ")):
 		return fmt.Errorf("%w: the filter of a task must be valid UTF-8", ErrInvalidArgument) // it is stored as JSON
 	}
-	if _, err := o.Filter.Compile(0); err != nil {
-		return err
-	}
-	if err := c.authorizeFilter(o.Source, &o.Filter, o.History); err != nil {
-		return err
-	}
-	if err := c.authorizeMove(&o); err != nil {
-		return err
-	}
-	if o.Filter.NeedsFormat8() && !o.CheckOnly {
-		if err := c.engine.RequireFormat(); err != nil { // an earlier version would resume the task without a condition
-			return err
-		}
-	}
-	if routed := c.router() != nil && !o.History; routed || o.Destination == "" {
-		return nil
-	}
-	return c.engine.checkMoveTarget(&o)
+	_, err := f.Compile(0)
+	return err
 }
 
 // CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,
 // because the task finishes its current step. CancelMove returns ErrNoMove if the task is not running.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
-	if err := c.authorize(access.Manage, source); err != nil {
+	allowed, err := c.authorize(access.Manage, source)
+	if err != nil {
 		return 0, err
 	}
-	if r := c.router(); r != nil {
+	if r := allowed.router(onAnyShard); r != nil {
 		return r.CancelMove(ctx, c, source, id)
 	}
 	return c.engine.cancelMoveByID(ctx, c, source, id)
@@ -348,10 +381,11 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 
 // MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
 func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
-	if err := c.authorize(0, source); err != nil {
+	allowed, err := c.authorize(access.See, source)
+	if err != nil {
 		return nil, err
 	}
-	if r := c.router(); r != nil {
+	if r := allowed.router(onAnyShard); r != nil {
 		return r.MoveTasks(ctx, c, source, limit)
 	}
 	return c.engine.moveTasks(ctx, source, limit)

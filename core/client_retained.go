@@ -35,10 +35,11 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 	if match.CheckFilter(filter) != nil {
 		return invalidFilter(filter)
 	}
-	if err := c.Authorize(ToSubscribe(filter)); err != nil {
+	allowed, err := c.authorizeTopic(ToSubscribe(filter))
+	if err != nil {
 		return err
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.RetainedAfter(ctx, c, filter, query.After, func(topic string, m *Stored) bool {
 			return !c.mayRead(topic) || visit(topic, m)
 		})
@@ -55,7 +56,7 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 // does see every retained message that has already been delivered to a subscriber.
 func (v Retained) Holds(topic string, id MessageID) (bool, error) {
 	c := v.client
-	if r := c.homeRouter(); r != nil {
+	if r := c.unchecked().router(onHomeShard); r != nil {
 		return r.IsRetained(c, topic, id)
 	}
 	return c.engine.retained.Holds(topic, id)
@@ -68,7 +69,7 @@ func (v Retained) Holds(topic string, id MessageID) (bool, error) {
 // On a shard other than the home shard, Watch returns ErrCrossShard.
 func (v Retained) Watch(p *TopicPublish) (stop func(), _ error) {
 	c := v.client
-	if c.homeRouter() != nil {
+	if c.routed(onHomeShard, "") {
 		return nil, fmt.Errorf("%w: only the home shard can watch retained messages", ErrCrossShard)
 	}
 	p.watch, stop = c.engine.retained.Watch(p.Topic)

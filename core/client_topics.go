@@ -29,7 +29,8 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		p.Messages, trace = c.tracePublish(Target{Topic: p.Topic, Retain: p.Retain}, p.Messages)
 		defer func() { trace.end(err) }()
 	}
-	if err := c.authorizePublish(&p); err != nil {
+	allowed, err := c.authorizePublish(&p)
+	if err != nil {
 		return out, err
 	}
 	msgs, tx, err := c.interceptBatch(ctx, "", p, p.Messages)
@@ -43,7 +44,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return append(out, tx.Topics()...), nil
 	}
 	p.Messages = msgs
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		results, err := c.publishTopicVia(ctx, r, p)
 		return append(out, results...), err
 	}
@@ -72,7 +73,8 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 			}
 		}()
 	}
-	if err := c.authorizePublish(&p); err != nil {
+	allowed, err := c.authorizePublish(&p)
+	if err != nil {
 		return err
 	}
 	msgs, tx, err := c.interceptBatch(context.Background(), "", p, p.Messages)
@@ -89,7 +91,7 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 		})
 	}
 	p.Messages = msgs
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.PublishTopic(context.Background(), c, p, done)
 	}
 	_, _, err = c.engine.publishTopic(c, &p, done)
@@ -139,7 +141,7 @@ func (c *Client) topicBatchSize(p *TopicPublish) int {
 // mayMergePublishes reports whether nothing acts on each publish: no interceptor, trace, router or rate limit.
 func (c *Client) mayMergePublishes() bool {
 	e := c.engine
-	return len(e.hooks.interceptors) == 0 && !c.traced() && c.homeRouter() == nil &&
+	return len(e.hooks.interceptors) == 0 && !c.traced() && !c.routed(onHomeShard, "") &&
 		e.quotas.Policy().Limit(c.principal.Name, quota.PublishRate) == 0
 }
 
@@ -151,8 +153,9 @@ func (c *Client) mayMergePublishes() bool {
 // Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
 // already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
-	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.checkTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil {
+	allowed, err := c.authorizeBind(b.Filter, b.Queue)
+	if err != nil {
+		if c.checkTopic(access.Read, b.Filter) == nil && c.check(access.See, b.Queue) == nil {
 			// An unreachable home shard is not a denial, because the binding may exist.
 			if bound, err := c.isBound(ctx, b.Filter, b.Queue); bound || errors.Is(err, ErrShardUnavailable) {
 				return err
@@ -160,7 +163,7 @@ func (c *Client) Bind(ctx context.Context, b Binding) error {
 		}
 		return c.auditDenial(err)
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.Bind(ctx, c, b)
 	}
 	return c.engine.bind(ctx, c, b)
@@ -173,10 +176,11 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) (bool, error
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
-	if err := c.authorize(access.Manage, name); err != nil {
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
 		return err
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.Unbind(ctx, c, filter, name)
 	}
 	return c.engine.unbind(ctx, c, filter, name)
@@ -190,10 +194,11 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 // If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
 // After method.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
-	if err := c.authorize(0, name); err != nil {
+	allowed, err := c.authorize(access.See, name)
+	if err != nil {
 		return nil, err
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.Bindings(ctx, c, name, after, limit)
 	}
 	return c.engine.listBindings(ctx, name, after, limit)
@@ -203,10 +208,11 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 // stored subscription. The stored user may be outdated, because the user's groups can change. It may also be missing,
 // because the subscription was created anonymously while there was no ACL.
 func (c *Client) ResumeBindings(ctx context.Context, name string) error {
-	if err := c.checkOwner(access.Write, name); err != nil {
-		return c.auditDenial(err)
+	allowed, err := c.authorizeOwner(access.Write, name)
+	if err != nil {
+		return err
 	}
-	if r := c.homeRouter(); r != nil {
+	if r := allowed.router(onHomeShard); r != nil {
 		return r.ResumeBindings(ctx, c, name)
 	}
 	return c.engine.resumeBindings(ctx, c, name)

@@ -34,14 +34,17 @@ func (g *CommitGroup) Declare(
 // Bind is like [Client.Bind], but leaves the wait for the commit to Wait.
 func (g *CommitGroup) Bind(ctx context.Context, b Binding) error {
 	c := g.client
-	if g.BindsRemotely() || c.authorizeBind(b.Filter, b.Queue) != nil {
-		return c.Bind(ctx, b) // stores nothing on this shard
+	if g.BindsRemotely() {
+		return c.Bind(ctx, b)
+	}
+	if _, err := c.authorizeBind(b.Filter, b.Queue); err != nil {
+		return c.Bind(ctx, b) // stores nothing, but succeeds if the binding exists
 	}
 	return c.engine.bindInGroup(ctx, c, g, b)
 }
 
 // BindsRemotely reports whether Bind goes to another shard. Only concurrent calls then share a commit.
-func (g *CommitGroup) BindsRemotely() bool { return g.client.homeRouter() != nil }
+func (g *CommitGroup) BindsRemotely() bool { return g.client.routed(onHomeShard, "") }
 
 // Wait waits until the effects of the calls that have returned are durable. If they stored nothing, it returns at once.
 func (g *CommitGroup) Wait(ctx context.Context) error {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -55,7 +56,7 @@ func (e *Engine) storedSourceNames(c *Client, name, after string, max int) ([]st
 	prefix := record.SourcePrefix(name)
 	var names []string
 	err := e.store.Records(prefix, prefix+after, func(key string, _ []byte) bool {
-		if source := key[len(prefix):]; c.check(0, source) == nil {
+		if source := key[len(prefix):]; c.check(access.See, source) == nil {
 			names = append(names, source)
 		}
 		return len(names) < max
@@ -87,7 +88,7 @@ func (e *Engine) deadLetterNames(ctx context.Context, c *Client, after string, m
 		if name == "" {
 			break
 		}
-		if c.check(0, name) == nil {
+		if c.check(access.See, name) == nil {
 			names = append(names, name)
 		}
 		from = record.AfterSources(name) // continue with the next dead-letter queue
@@ -135,7 +136,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 	if p == nil {
 		return nil, nil
 	}
-	visible := func(queue string) bool { return c.check(0, queue) == nil }
+	visible := func(queue string) bool { return c.check(access.See, queue) == nil }
 	// A configured name may contain a placeholder for the source's name, which tells where to search for sources.
 	for _, configured := range p.DeadLetterQueues() {
 		prefix, ok := settings.SourceInName(configured, name)
@@ -192,7 +193,7 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 		readErr := c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 			i, listed := slices.BinarySearchFunc(names, name, order)
 			_, matches := settings.SourceInName(configured, name)
-			if matches && !listed && order(name, after) > 0 && c.check(0, name) == nil {
+			if matches && !listed && order(name, after) > 0 && c.check(access.See, name) == nil {
 				names = slices.Insert(names, i, name)
 				names = names[:min(len(names), max)]
 			}

@@ -74,7 +74,7 @@ func (c *Client) Demand(ctx context.Context, prefix string) (all []Demand, err e
 			all = append(all, found[:min(len(found), maxDemandSelectors)]...)
 		}
 	}
-	if r := c.router(); r != nil {
+	if r := c.unchecked().router(onAnyShard); r != nil {
 		all = append(all, r.Demand(ctx, prefix)...)
 	}
 	slices.SortFunc(all, compareDemand)

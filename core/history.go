@@ -165,7 +165,7 @@ func (c *Client) authorizeHistory(name string) error {
 	case e.shard != HomeShard:
 		return fmt.Errorf("%w: histories are on shard 0; use one of its nodes", ErrCrossShard)
 	}
-	if err := c.authorize(access.Read, name); err != nil {
+	if _, err := c.authorize(access.Read, name); err != nil {
 		return err
 	}
 	if _, err := e.queueRecord(name); err != nil { // also creates or updates the history

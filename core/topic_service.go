@@ -79,7 +79,7 @@ func (c *Client) Service(name string) (CallHandler, error) {
 // returns ErrNoService if there is no such service.
 func (c *Client) Call(ctx context.Context, service string, request [][]byte) ([][]byte, error) {
 	s := c.engine.services[service]
-	if r := c.homeRouter(); r != nil && s != nil {
+	if r := c.unchecked().router(onHomeShard); r != nil && s != nil {
 		return r.Call(ctx, c, service, request)
 	}
 	h, err := c.Service(service)
@@ -187,7 +187,7 @@ func (s Subscription) Authorize(c *Client) error {
 	}
 	err := c.checkSubscribe(s.Topic)
 	if s.Queue != "" {
-		err = c.authorizeBind(s.Topic, s.Queue)
+		_, err = c.authorizeBind(s.Topic, s.Queue)
 	}
 	if err == nil && s.DeadLetterQueue != "" {
 		err = c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue})

@@ -11,7 +11,7 @@ import (
 )
 
 // interruptedDelete starts three shards. The returned function deletes the queue "q", and calls meanwhile when the
-// deletion checks its permission. The deletion has read the queue's placement by then, but has changed nothing.
+// router checks the permission again. The deletion has read the queue's placement by then, but has changed nothing.
 func interruptedDelete(t *testing.T) (_ *fixture, deleteQueue func(meanwhile func()) error) {
 	var hook atomic.Pointer[func()]
 	f := newFixture(t, 3, func(o *core.Options) {
@@ -23,7 +23,8 @@ func interruptedDelete(t *testing.T) (_ *fixture, deleteQueue func(meanwhile fun
 		}
 	})
 	return f, func(meanwhile func()) error {
-		hook.Store(&meanwhile)
+		skipFirstCheck := func() { hook.Store(&meanwhile) }
+		hook.Store(&skipFirstCheck)
 		return f.Shard(0).Engine.Client(core.Principal{Name: "ann"}).Delete(t.Context(), "q")
 	}
 }

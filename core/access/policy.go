@@ -27,6 +27,9 @@ const (
 	Manage
 )
 
+// See allows a user to find a queue and to read its settings and counters. Any other permission on the queue implies it.
+const See Verb = 0
+
 // Limits on an ACL file.
 const (
 	MaxLines     = 1_000_000
@@ -336,13 +339,13 @@ func (r *Rights) Topic(v Verb, filter string) bool {
 	return v == 0
 }
 
-// AnyResource stands for all queues and topics in a call to [Rights.Queue] in which v is 0.
+// AnyResource stands for all queues and topics in a call to [Rights.Queue] in which v is See.
 const AnyResource = "\x00any"
 
-// Queue reports whether the client has all the permissions in v on the named queue. As a special case, if v is 0, it
-// reports whether the client has any permission on the queue.
+// Queue reports whether the client has all the permissions in v on the named queue. For See, any permission
+// is enough.
 func (r *Rights) Queue(v Verb, name string) bool {
-	if v == 0 && name == AnyResource {
+	if v == See && name == AnyResource {
 		return slices.ContainsFunc(r.rules, func(rules []rule) bool {
 			return slices.ContainsFunc(rules, func(u rule) bool { return !u.deny })
 		})

@@ -133,7 +133,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 // and is treated like an anonymous client: the ID must be free, but it is not reserved.
 func (c *Conn) reserveConnectionID() error {
 	claims := c.claims
-	if c.client.Check(core.OnQueue(0, access.AnyResource)) != nil {
+	if c.client.Check(core.OnQueue(access.See, access.AnyResource)) != nil {
 		claims = c.server.client.Claims().NewSession(claim.Holder{Lost: func(error) {}})
 		defer claims.Close()
 	}

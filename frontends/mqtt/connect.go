@@ -161,7 +161,7 @@ func dropUnauthorized(client *core.Client, in *wire.Connect, ack *wire.Connack) 
 		client.Discards().Add(discard.Refused, w.Topic, 1)
 		in.Will = nil
 	}
-	if client.Check(core.OnQueue(0, access.AnyResource)) != nil {
+	if client.Check(core.OnQueue(access.See, access.AnyResource)) != nil {
 		ack.SessionExpiryInterval = 0
 		ack.SessionExpiryIntervalFlag = in.SessionExpiry > 0
 		in.SessionExpiry = 0

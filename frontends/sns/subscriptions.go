@@ -647,7 +647,7 @@ func (r *request) editSubscription(attributes map[string]string) error {
 func listSubscriptions(r *request) error { return r.writeSubscriptions(r.names) }
 
 func listSubscriptionsByTopic(r *request) error {
-	t, err := r.findTopic("TopicArn", 0)
+	t, err := r.findTopic("TopicArn", access.See)
 	if err != nil {
 		return err
 	}

@@ -186,7 +186,7 @@ func (r *request) mayManage(name string) bool {
 	return r.caller.Check(core.OnTopic(access.Manage, prefix+name)) == nil
 }
 
-// findTopic returns the topic whose ARN is in a parameter, if the caller has the permission v on it. If v is 0, any
+// findTopic returns the topic whose ARN is in a parameter, if the caller has the permission v on it. For access.See, any
 // permission is enough. A caller without permission cannot tell whether the topic exists.
 func (r *request) findTopic(parameter string, v access.Verb) (*topic, error) {
 	name, own, err := r.resource(parameter)
@@ -194,7 +194,7 @@ func (r *request) findTopic(parameter string, v access.Verb) (*topic, error) {
 	case err != nil:
 		return nil, err
 	case own && validTopicName(name, isFIFO(name)):
-		if v != 0 || !r.mayUse(name) {
+		if v != access.See || !r.mayUse(name) {
 			err = r.caller.Authorize(core.OnTopic(cmp.Or(v, access.Read), prefix+name))
 		}
 		if err != nil {
@@ -314,7 +314,7 @@ func listTopics(r *request) error {
 }
 
 func getTopicAttributes(r *request) error {
-	t, err := r.findTopic("TopicArn", 0)
+	t, err := r.findTopic("TopicArn", access.See)
 	if err != nil {
 		return err
 	}
@@ -397,7 +397,7 @@ func untagResource(r *request) error {
 }
 
 func listTags(r *request) error {
-	t, err := r.findTopic("ResourceArn", 0)
+	t, err := r.findTopic("ResourceArn", access.See)
 	if err != nil {
 		return err
 	}
@@ -486,7 +486,7 @@ func removePermission(r *request) error {
 }
 
 func getDataProtectionPolicy(r *request) error {
-	t, err := r.findTopic("ResourceArn", 0)
+	t, err := r.findTopic("ResourceArn", access.See)
 	r.result = awswire.XML{}
 	if err == nil && t.settings.Load().DataProtectionPolicy != "" {
 		r.result.Text("DataProtectionPolicy", t.settings.Load().DataProtectionPolicy)

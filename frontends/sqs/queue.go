@@ -17,6 +17,7 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )
@@ -226,7 +227,7 @@ func (req *request) requestedKind(name string) (settings.QueueKind, error) {
 // existsOutsideRules reports whether the named queue exists although SQS could not have created it. Many clients call
 // CreateQueue only to get the URL of a queue, so that must work for such a queue too.
 func (req *request) existsOutsideRules(name string) bool {
-	if !req.usable(name) || req.client.Check(core.OnQueue(0, name)) != nil {
+	if !req.usable(name) || req.client.Check(core.OnQueue(access.See, name)) != nil {
 		return false
 	}
 	q, err := req.client.Queue(uncancelable(), name)

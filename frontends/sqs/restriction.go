@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )
@@ -63,7 +64,7 @@ func (req *request) enforcePolicy(q *core.Queue, action string) error {
 // enforcePolicyOf is like enforcePolicy for an action that does not look up its queue. That action reports a missing queue or
 // permission.
 func (req *request) enforcePolicyOf(name string) error {
-	if !req.server.enforcesPolicies() || req.client.Check(core.OnQueue(0, name)) != nil {
+	if !req.server.enforcesPolicies() || req.client.Check(core.OnQueue(access.See, name)) != nil {
 		return nil
 	}
 	q, err := req.client.Queue(uncancelable(), name)

@@ -1,0 +1,57 @@
+package core
+
+// A permit shows that a client's operation has been authorized. It is the only source of the operation's [Router], so
+// every method of [Client] takes the same steps:
+//
+//	allowed, err := c.authorize(access.See, name)
+//	if err != nil {
+//		return QueueStats{}, err
+//	}
+//	if r := allowed.router(onPartitions); r != nil {
+//		return r.Stats(ctx, c, name)
+//	}
+//	return c.engine.stats(name)
+//
+// Permits come from the authorize functions in client_auth.go, and from [Client.unchecked].
+type permit struct {
+	client *Client
+	queue  string // empty unless the operation is on a queue
+}
+
+// unchecked returns a permit for an operation that needs no permission, or whose parts are authorized one by one.
+func (c *Client) unchecked() permit { return permit{client: c} }
+
+// router returns the router that must perform the operation, or nil if this shard's engine does.
+func (p permit) router(on shardScope) Router {
+	if !p.client.routed(on, p.queue) {
+		return nil
+	}
+	return p.client.engine.currentRouter()
+}
+
+// A shardScope says which shards an operation involves.
+type shardScope uint8
+
+const (
+	onAnyShard   shardScope = iota // any of them, so that the router always decides
+	onHomeShard                    // the home shard, which has the catalog, the topics and the records
+	onPartitions                   // those that store the queue's messages
+)
+
+// routed reports whether an operation of c goes to the router. The queue matters only with onPartitions.
+func (c *Client) routed(on shardScope, queue string) bool {
+	e := c.engine
+	r := e.currentRouter()
+	switch {
+	case r == nil || c.isLocal:
+		return false
+	case on == onAnyShard || e.shard != HomeShard:
+		return true
+	case on == onHomeShard:
+		return false
+	case r.Suspended() != nil:
+		return true
+	}
+	rec, err := e.queueRecord(queue)
+	return err == nil && rec.Placement != nil
+}
