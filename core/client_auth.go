@@ -519,6 +519,19 @@ func (c *Client) authorizeDeclare(
 	return allowed, existing, lookupErr
 }
 
+// authorizeDeclareMemory checks that the client may create the memory queue.
+func (c *Client) authorizeDeclareMemory(name string, cfg *settings.QueueConfig) (permit, error) {
+	if _, err := c.authorizeOwner(access.Manage|access.Write, name); err != nil {
+		return permit{}, err
+	}
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return permit{}, err
+	}
+	deadLetterQueue := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name)
+	return allowed, c.auditDenial(c.checkUnvalidated(deadLetterQueue, Target{Queue: name}))
+}
+
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
 func (c *Client) AccessChanged() <-chan struct{} { return c.engine.aclVersion.Load().ended }
 

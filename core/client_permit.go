@@ -12,7 +12,8 @@ package core
 //	}
 //	return c.engine.stats(name)
 //
-// Permits come from the authorize functions in client_auth.go, and from [Client.unchecked].
+// Permits come from the authorize functions in client_auth.go, and from [Client.unchecked]. A new method also needs
+// an entry in cluster/router/permissions_test.go.
 type permit struct {
 	client *Client
 	queue  string // empty unless the operation is on a queue

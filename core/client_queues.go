@@ -80,18 +80,14 @@ func (c *Client) catalogSuspended() error {
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
-// returns ErrQueueExists if the name is taken.
+// returns ErrQueueExists if the name is taken. A name that is not reserved needs the Manage permission.
 //
 // The queue delivers in publish order and ignores delays and priorities. It holds 64 MiB by default. If cfg.Overflow is
 // settings.OverflowClose, the first overflow calls closed() in a new goroutine.
 func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, closed func()) (Queue, error) {
-	allowed, err := c.authorizeOwner(access.Manage|access.Write, name)
+	allowed, err := c.authorizeDeclareMemory(name, &cfg)
 	if err != nil {
 		return Queue{}, err
-	}
-	deadLetterQueue := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name)
-	if err := c.checkUnvalidated(deadLetterQueue, Target{Queue: name}); err != nil {
-		return Queue{}, c.auditDenial(err)
 	}
 	if r := allowed.router(onHomeShard); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)

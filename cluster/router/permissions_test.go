@@ -1,0 +1,231 @@
+package router_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"reflect"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/usertest"
+)
+
+// Every exported method of core.Client is in exactly one of deniedCalls, filteredCalls and needsNoPermission.
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// deniedCalls returns a call of each method that must fail with core.ErrForbidden if the user has no permissions.
+func deniedCalls(ctx context.Context, c *core.Client, queue string) map[string]func() error {
+	messages := []core.Message{{Body: []byte("a")}, {Body: []byte("b")}}
+	publish := core.TopicPublish{Topic: "a", Messages: messages}
+	settlements := []core.Settlement{{}}
+	binding := core.Binding{Filter: "a", Queue: queue}
+	return map[string]func() error{
+		"Authorize": func() error { return c.Authorize(core.OnQueue(access.See, queue)) },
+		"Check":     func() error { return c.Check(core.OnQueue(access.See, queue)) },
+
+		"Publish":      func() error { return errorOf(c.Publish(ctx, queue, messages, nil)) },
+		"PublishAsync": func() error { return c.PublishAsync(queue, messages, func([]core.Published, error) {}) },
+		"PublishEach": func() error {
+			_, _, err := c.PublishEach(ctx, queue, messages, nil, nil)
+			return err
+		},
+		"Attach":      func() error { return errorOf(c.Attach(queue, core.AttachOptions{})) },
+		"Receive":     func() error { return errorOf(c.Receive(ctx, queue, core.ReceiveOptions{}, nil)) },
+		"Settle":      func() error { return errorOf(c.Settle(ctx, queue, settlements, nil)) },
+		"SettleAsync": func() error { return c.SettleAsync(queue, settlements, core.CommitNow, func([]error, error) {}) },
+		"Search":      func() error { return errorOf(c.Search(ctx, queue, core.SearchOptions{Limit: 1})) },
+		"Peek": func() error {
+			_, _, err := c.Peek(ctx, queue, core.PeekPos{}, 1)
+			return err
+		},
+		"Begin": func() error { return c.Begin().Publish(queue, messages[0]) },
+
+		"Declare": func() error {
+			_, _, err := c.Declare(ctx, queue, standard(0))
+			return err
+		},
+		"DeclareMemory": func() error {
+			return errorOf(c.DeclareMemory("new", settings.QueueConfig{Kind: settings.KindMemory}, c.NewOwner(), nil))
+		},
+		"Configure": func() error {
+			return errorOf(c.Configure(ctx, queue, func(*settings.QueueConfig) error { return nil }))
+		},
+		"Queue":        func() error { return errorOf(c.Queue(ctx, queue)) },
+		"Touch":        func() error { return errorOf(c.Touch(ctx, queue)) },
+		"Stats":        func() error { return errorOf(c.Stats(ctx, queue)) },
+		"Sources":      func() error { return errorOf(c.Sources(ctx, queue, "", 1)) },
+		"Purge":        func() error { return c.Purge(ctx, queue) },
+		"PurgeHistory": func() error { return c.PurgeHistory(ctx, queue) },
+		"Delete":       func() error { return c.Delete(ctx, queue) },
+		"DeleteIf": func() error {
+			// Any shard but the home shard rejects IfEmpty as an invalid argument.
+			if err := c.DeleteIf(ctx, queue, core.IfEmpty); !errors.Is(err, core.ErrInvalidArgument) {
+				return err
+			}
+			return c.DeleteIf(ctx, queue, core.IfUnused)
+		},
+		"StartMove":  func() error { return errorOf(c.StartMove(ctx, core.MoveOptions{Source: queue})) },
+		"CancelMove": func() error { return errorOf(c.CancelMove(ctx, queue, 1)) },
+		"MoveTasks":  func() error { return errorOf(c.MoveTasks(ctx, queue, 1)) },
+		"If":         func() error { return c.If(nil).Delete(ctx, queue) },
+		"Local":      func() error { return c.Local().Purge(ctx, queue) },
+
+		"PublishTopic":      func() error { return errorOf(c.PublishTopic(ctx, publish, nil)) },
+		"PublishTopicAsync": func() error { return c.PublishTopicAsync(publish, nil) },
+		"PublishTopicEach":  func() error { return c.PublishTopicEach(publish, func(err error) error { return err }) },
+		"Bind":              func() error { return c.Bind(ctx, binding) },
+		"GroupCommits":      func() error { return c.GroupCommits().Bind(ctx, binding) },
+		"Unbind":            func() error { return c.Unbind(ctx, "a", queue) },
+		"Bindings":          func() error { return errorOf(c.Bindings(ctx, queue, "", 1)) },
+		"ResumeBindings":    func() error { return c.ResumeBindings(ctx, "internal/session") },
+		"Retained": func() error {
+			return c.Retained().Visit(ctx, "a", "", func(string, *core.Stored) bool { return true })
+		},
+		"PutSchedule": func() error {
+			return errorOf(c.PutSchedule(ctx, core.Schedule{Name: "s", Queue: queue, Cron: "* * * * *"}, messages[0]))
+		},
+	}
+}
+
+// filteredCalls returns a call of each method that skips what the user has no permission for. A call returns the number
+// of items that were not skipped.
+func filteredCalls(ctx context.Context, c *core.Client) map[string]func() (int, error) {
+	return map[string]func() (int, error){
+		"Queues":           func() (int, error) { return lengthOf(c.Queues(ctx, "", "", 10)) },
+		"DeadLetterQueues": func() (int, error) { return lengthOf(c.DeadLetterQueues(ctx, "", 10)) },
+		"Demand":           func() (int, error) { return lengthOf(c.Demand(ctx, "")) },
+		"TryPublishTopics": func() (int, error) {
+			p := core.TopicPublish{Topic: "a", Unreliable: true, Messages: []core.Message{{Body: []byte("a")}}}
+			return c.TryPublishTopics([]core.TopicPublish{p, p}), nil
+		},
+		"AdmitDelivery": func() (int, error) {
+			var d core.Delivery
+			d.Topic = []byte("a")
+			if c.AdmitDelivery(&d) {
+				return 1, nil
+			}
+			return 0, nil
+		},
+	}
+}
+
+func lengthOf[T any](items []T, err error) (int, error) { return len(items), err }
+
+// needsNoPermission maps a reason to the methods that it applies to.
+var needsNoPermission = map[string][]string{
+	"describes the client itself": {
+		"AccessChanged", "Account", "Connection", "Disabled", "HasShare", "IsBridge", "Principal", "ReadableSelector",
+		"RefusedAsAnonymous", "User",
+	},
+	"tells the frontend about the broker's configuration, clock or progress": {
+		"ApplyVirtualDefaults", "AwaitPublished", "ConfirmPrimary", "Deadline", "Guard", "LastSeq", "MaxBodyBytes",
+		"PresenceObserved", "RefusesAtOnce", "ReservedQueue", "SenderTime", "Site", "VirtualBindings",
+	},
+	"lets the frontend report or count what it has done": {
+		"Audit", "Connected", "CountDuplicates", "Discards", "TakeQuota",
+	},
+	"prepares or finishes an operation that is authorized": {
+		"AppendHandle", "CheckPrecondition", "CommitSoon", "NewOwner", "NewPoller", "NewStickyConsumer",
+	},
+	"uses the frontend's own state, which the frontend protects": {"BindingCounts", "Claims", "Record", "Records"},
+	"belongs to a topic service, which authorizes each request":  {"Call", "Service", "Subscribe"},
+	"reaches only the user's own schedules": {
+		"RemoveSchedule", "RemoveSchedules", "Schedules", "VisitSchedules",
+	},
+}
+
+func TestEveryClientMethodHasAPermissionRule(t *testing.T) {
+	rules := map[string]int{}
+	for name := range deniedCalls(t.Context(), nil, "") {
+		rules[name]++
+	}
+	for name := range filteredCalls(t.Context(), nil) {
+		rules[name]++
+	}
+	for _, names := range needsNoPermission {
+		for _, name := range names {
+			rules[name]++
+		}
+	}
+	client := reflect.TypeFor[*core.Client]()
+	for i := range client.NumMethod() {
+		name := client.Method(i).Name
+		if rules[name] != 1 {
+			t.Errorf("Client.%s must be in exactly one of deniedCalls, filteredCalls and needsNoPermission", name)
+		}
+		delete(rules, name)
+	}
+	for name := range rules {
+		t.Errorf("Client.%s is listed, but does not exist", name)
+	}
+}
+
+// newNoPermissionsFixture returns two shards with the queues "on0" and "on1", and a client of the given shard whose user has
+// no permissions.
+func newNoPermissionsFixture(t *testing.T, via int) (*fixture, *core.Client) {
+	policy, err := access.Parse(strings.NewReader("user ann\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := newFixture(t, 2, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
+	cfg := standard(0)
+	cfg.Redelivery.DeadLetterQueue = "dead"
+	cfg.Redelivery.MaxReceives = 1
+	f.declare("dead", standard(0))
+	f.declare("on0", cfg)
+	f.declare("on1", standard(1))
+	return f, f.Shard(via).Engine.Client(core.Principal{Name: "ann", Remote: &net.TCPAddr{}})
+}
+
+var viaShards = map[string]int{"home shard": 0, "other shard": 1}
+
+func TestUserWithoutPermissionsIsDenied(t *testing.T) {
+	for name, via := range viaShards {
+		t.Run(name, func(t *testing.T) {
+			f, c := newNoPermissionsFixture(t, via)
+			callAll := func(when string) {
+				for _, queue := range []string{"on0", "on1", "missing"} {
+					for method, call := range deniedCalls(t.Context(), c, queue) {
+						if err := call(); !errors.Is(err, core.ErrForbidden) {
+							t.Errorf("%s, %s of %s: got error %v, want ErrForbidden", when, method, queue, err)
+						}
+					}
+				}
+			}
+			callAll("with both shards")
+			f.stop(1 - via) // a method that routes before it authorizes now fails with ErrShardUnavailable
+			callAll("with one shard")
+		})
+	}
+}
+
+func TestUserWithoutPermissionsFindsNothing(t *testing.T) {
+	for name, via := range viaShards {
+		t.Run(name, func(t *testing.T) {
+			f, c := newNoPermissionsFixture(t, via)
+			broker := f.Client(core.HomeShard)
+			ctx, cancel := context.WithCancel(t.Context())
+			var consumer sync.WaitGroup
+			defer consumer.Wait()
+			defer cancel()
+			consumer.Go(func() { _, _ = broker.Receive(ctx, "on0", core.ReceiveOptions{Wait: time.Minute}, nil) })
+			for method, call := range filteredCalls(ctx, c) {
+				f.eventually(method+" has a result for the broker", func() bool {
+					n, err := filteredCalls(ctx, broker)[method]()
+					f.must(err)
+					return n > 0
+				})
+				if n, err := call(); n != 0 || err != nil {
+					t.Errorf("%s: got %d results and error %v, want neither", method, n, err)
+				}
+			}
+		})
+	}
+}
