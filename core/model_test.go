@@ -136,7 +136,7 @@ type modelRun struct {
 	retained   map[string]mRetained           // retained messages by topic
 	owners     []*mOwner
 	waiters    []*mWaiter
-	gone       []mReceipt // receipts of deleted or moved messages
+	gone       []mReceipt        // receipts of deleted or moved messages
 	left       map[core.Seq]bool // the messages that the model has removed from their queues
 	log        []string
 	ended      bool
