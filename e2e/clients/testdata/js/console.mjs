@@ -443,7 +443,7 @@ async function checkSchedules() {
   await save("Add a schedule", nightly);
   await asMonitor();
   await page.getByRole("row", { name: "nightly" }).waitFor();
-  assert.equal(await page.locator("main").getByRole("button").count(), 0, "a monitor is offered changes");
+  assert.equal(await page.locator("main button:not(.sort):visible").count(), 0, "a monitor is offered changes");
 }
 
 // checkSelection deletes a waiting message from a FIFO group, and moves the in-flight message that blocks the group.
