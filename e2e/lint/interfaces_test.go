@@ -91,7 +91,7 @@ func TestRESTRoutes(t *testing.T) {
 		}
 	})
 	code := regexp.MustCompile(`http\.Status(\w+), (?:adminapi\.Error\{\s*Code: +)?"([a-z_]+)"`)
-	source := readText(t, "../../frontends/admin/api.go") + readText(t, "../../frontends/admin/auth.go")
+	source := readText(t, "../../frontends/admin/errors.go") + readText(t, "../../frontends/admin/auth.go")
 	for _, m := range code.FindAllStringSubmatch(source, -1) {
 		lines = append(lines, "code "+m[2]+" "+m[1])
 	}

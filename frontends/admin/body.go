@@ -5,14 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"mime"
 	"net/http"
+	"time"
 
-	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/textfile"
 )
 
 // The memory that decoding takes besides the text, including the growth of slices and maps. The two bytes "{}" in a list
@@ -76,6 +77,45 @@ func (c *chargedWriter) readBody(r *http.Request, maxBody int64) ([]byte, error)
 	return body, nil
 }
 
+// readBody reads a request body, up to the given size limit.
+//
+// It requires a JSON content type, as a defense against cross-site requests. A browser sends such a type to another
+// site only if the site allows it in a CORS preflight.
+func readBody(r *http.Request, limit int64) ([]byte, error) {
+	mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	isJSON := mediaType == "application/json" || mediaType == adminapi.LinesContentType
+	if err != nil || !isJSON {
+		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
+	}
+	b := bytes.NewBuffer(make([]byte, 0, min(r.ContentLength, limit)+bytes.MinRead))
+	text := io.NopCloser(textfile.NewReader(r.Body)) // the body may be a file, as in curl --data-binary @FILE
+	_, err = b.ReadFrom(http.MaxBytesReader(nil, text, limit))
+	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
+		return nil, fmt.Errorf("%w: the request body exceeds %d bytes", core.ErrTooLarge, limit)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errBadRequest, err)
+	}
+	return b.Bytes(), nil
+}
+
+// reserveBody limits how many large request bodies are handled at once. If r's body is large or of unknown size,
+// reserveBody waits for one of the maxLargeBodies slots. Call the returned function to free the slot.
+func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
+	if r.ContentLength >= 0 && r.ContentLength <= maxSettingsBytes {
+		return func() {}, nil
+	}
+	timeout := time.NewTimer(largeBodyWait)
+	defer timeout.Stop()
+	select {
+	case s.large <- struct{}{}:
+		return func() { <-s.large }, nil
+	case <-timeout.C:
+	case <-r.Context().Done():
+	}
+	return nil, errBusy
+}
+
 // refuseBody responds with an error about the request's body. It first reads the rest of a body that is too large, because
 // a client that is still sending would otherwise see only a closed connection.
 func (s *Server) refuseBody(w http.ResponseWriter, r *http.Request, err error) {
@@ -83,23 +123,4 @@ func (s *Server) refuseBody(w http.ResponseWriter, r *http.Request, err error) {
 		_, _ = io.CopyN(io.Discard, r.Body, maxDrainedBytes) // the response does not depend on it
 	}
 	s.respond(w, r, 0, nil, err)
-}
-
-// requestChecks ends the decoding of a request at a null message, or at the first element beyond the limit of its list.
-var requestChecks = json.JoinUnmarshalers(
-	json.UnmarshalFromFunc(rejectNullMessage),
-	limitList[adminapi.NewMessage](maxMessages, fmt.Errorf("too many messages, want 1 to %d", maxMessages)),
-	limitList[adminapi.Settlement](maxMessages, fmt.Errorf("too many settlements, want 1 to %d", maxMessages)),
-	limitList[adminapi.Attribute](core.MaxAttributes, errTooManyAttributes),
-	limitList[adminapi.ExportedAttribute](message.MaxStoredAttributes, errTooManyAttributes))
-
-var errTooManyAttributes = fmt.Errorf("%w: a message can have at most %d attributes", core.ErrTooLarge, core.MaxAttributes)
-
-func limitList[T any](limit int64, tooMany error) *json.Unmarshalers {
-	return json.UnmarshalFromFunc(func(d *jsontext.Decoder, _ *T) error {
-		if _, decoded := d.StackIndex(d.StackDepth()); decoded >= limit {
-			return tooMany
-		}
-		return errors.ErrUnsupported // continue with the default decoding
-	})
 }

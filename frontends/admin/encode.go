@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"io"
 	"unicode/utf8"
 
@@ -18,6 +19,18 @@ const (
 	encodeBufferBytes = 32 << 10
 	valuePlaceholder  = "0"
 )
+
+// jsonLine encodes a response, followed by a newline.
+func jsonLine(body any, options ...json.Options) []byte {
+	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
+	// bytes.
+	b, err := json.Marshal(body, json.JoinOptions(options...), json.Deterministic(true),
+		json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+	if err != nil {
+		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
+	}
+	return append(b, '\n')
+}
 
 // jsonResponse is a line of JSON whose large values have yet to be encoded. Escapes can make a message six times as long,
 // and the encoder holds several copies of its output, which is far more than the message is charged for.

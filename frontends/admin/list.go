@@ -85,6 +85,20 @@ func newPager[T any](r *http.Request, maxLimit int, orders ...string) (p *pager[
 	return p, nil
 }
 
+// queryInt parses an integer query parameter, which must be between 1 and the given limit. It returns the fallback if
+// the parameter is absent.
+func queryInt(r *http.Request, name string, fallback, limit int) (int, error) {
+	text := r.URL.Query().Get(name)
+	if text == "" {
+		return fallback, nil
+	}
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 1 || n > limit {
+		return 0, fmt.Errorf("%w: %s must be a number from 1 to %d", errBadRequest, name, limit)
+	}
+	return n, nil
+}
+
 // queryFlag parses a Boolean query parameter, which is false if it is absent.
 func queryFlag(r *http.Request, name string) (bool, error) {
 	value, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get(name), "false"))
