@@ -211,6 +211,18 @@ func (w *responseWriter) boolField(name string, value bool) {
 	w.b = strconv.AppendBool(w.b, value)
 }
 
+// intField writes a number.
+func (w *responseWriter) intField(name string, n int64) {
+	if w.xml {
+		w.tag(name)
+		w.b = strconv.AppendInt(w.b, n, 10)
+		w.endTag(name, "")
+		return
+	}
+	w.key(name, "")
+	w.b = strconv.AppendInt(w.b, n, 10)
+}
+
 // binaryField writes a base64-encoded field.
 func (w *responseWriter) binaryField(name string, value []byte) {
 	w.beginPlain(name)
