@@ -14,11 +14,11 @@ import (
 )
 
 // printBanner shows how to connect to the node. It prints nothing if the log format is JSON.
-func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound map[string]string) {
+func printBanner(w io.Writer, version string, cfg configs.Config, list []plugins.Plugin, bound map[string]string) {
 	if cfg.Log.Format == "json" {
 		return
 	}
-	fmt.Fprintf(w, "\nLeaseMQ %s is ready; %s %s.\n\n", thisBuild().Version, roleText(cfg), storageText(cfg))
+	fmt.Fprintf(w, "\nLeaseMQ %s is ready; %s %s.\n\n", version, roleText(cfg), storageText(cfg))
 	tlsHost := certifiedHost(cfg)
 	var t table
 	for _, p := range list {

@@ -34,8 +34,7 @@ var errStandby = errors.New("this broker is a standby that waits for the lock of
 
 // client calls the admin API of a running broker.
 type client struct {
-	base  string
-	stomp *stompConn // connection used by the "pub" command if --admin is a stomp:// address
+	base string // the value of --admin
 
 	credentials credentials
 	load        sync.Once // initializes http, header and loadErr before the first request

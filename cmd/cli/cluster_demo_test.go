@@ -4,16 +4,19 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/plugins"
 )
 
 func TestDemoReusesFreePorts(t *testing.T) {
@@ -267,4 +270,53 @@ func standardListeners(t *testing.T) []demoListener {
 		t.Fatal(err)
 	}
 	return listeners
+}
+
+// thirdParty is a frontend whose settings omit the optional "address" struct tag.
+type thirdParty struct {
+	config struct {
+		Upstream string `yaml:"upstream"`
+		Bind     string `yaml:"bind"`
+		Port     uint16 `yaml:"port"`
+	}
+}
+
+func (*thirdParty) Name() string            { return "acme" }
+func (*thirdParty) Init(plugins.Host) error { return nil }
+func (p *thirdParty) Config() any           { return &p.config }
+
+func (p *thirdParty) Listeners() []plugins.Listener {
+	return []plugins.Listener{
+		{Name: "acme", Address: p.config.Bind},
+		{Name: "acme_stats", Address: fmt.Sprint(":", p.config.Port)},
+	}
+}
+
+func (*thirdParty) Serve(context.Context, plugins.Broker, map[string]net.Listener) error { return nil }
+
+// fixedPorts is a frontend without settings.
+type fixedPorts struct{ *thirdParty }
+
+func (fixedPorts) Config() any { return nil }
+
+func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
+	p := new(thirdParty)
+	p.config.Upstream = ":7000"
+	p.config.Bind = ":7000"
+	p.config.Port = 7001
+	listeners, err := demoListeners([]plugins.Plugin{p}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &demo{dir: t.TempDir(), shards: 1, listeners: listeners}
+	if err := d.prepare(); err != nil {
+		t.Fatal(err)
+	}
+	want := regexp.MustCompile(`MiB --acme-bind 127.0.0.1:\d{5} --acme-port \d{5} --admin-listen`)
+	if got := strings.Join(d.args(d.nodes[0]), " "); !want.MatchString(got) {
+		t.Errorf("no match for %s in:\n%s", want, got)
+	}
+	if _, err := demoListeners([]plugins.Plugin{fixedPorts{p}}, nil); err == nil {
+		t.Error("the demo accepted a frontend whose port cannot be changed")
+	}
 }

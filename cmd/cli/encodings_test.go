@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/binary"
 	"encoding/pem"
@@ -13,6 +14,7 @@ import (
 	"log/slog"
 	"math/big"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -121,27 +123,27 @@ func textReaders(t *testing.T) []textReader {
 			"<destinations><queue physicalName=\"ü\"/></destinations></broker>\n"
 	)
 	return append(pemReaders(t), []textReader{
-		{"YAML", "queues:\n  q: {tags: {city: Zürich}}\n", "# %s", line2, command("config show -c FILE")},
+		{"YAML", "queues:\n  q: {tags: {city: Zürich}}\n", "# %s", line2, commandLine("config show -c FILE")},
 		{"password_file", "grün\n", "", line1, loadPassword},
 		{"_FILE variable", "grün\n", "", line1, loadVariable},
 		{"--token-file", "grün\n", "", line1, loadToken},
 		{"password on standard input", "grün\n", "", line1, addUser},
-		{"users_file", user + "\n", "# %s", `line 1 .*UTF-8`, command("config check --users-file FILE")},
-		{"user ls", user + "\n", "# %s", `line 1 .*UTF-8`, command("user ls --users-file FILE")},
+		{"users_file", user + "\n", "# %s", `line 1 .*UTF-8`, commandLine("config check --users-file FILE")},
+		{"user ls", user + "\n", "# %s", `line 1 .*UTF-8`, commandLine("user ls --users-file FILE")},
 		{"user rm", user + "\n" + strings.Replace(user, "j", "b", 1) + "\n", "", "", removeUser},
-		{"acl_file", acl, "# %s", line2, command("config check --acl-file FILE")},
-		{"acl test", acl, "# %s", line2, command("acl test --acl-file FILE --user ann read topic ü")},
-		{"definitions", definitions, "", line2, command("definitions import --dry-run FILE")},
-		{"definitions on standard input", definitions, "", line2, command("definitions import --dry-run -")},
+		{"acl_file", acl, "# %s", line2, commandLine("config check --acl-file FILE")},
+		{"acl test", acl, "# %s", line2, commandLine("acl test --acl-file FILE --user ann read topic ü")},
+		{"definitions", definitions, "", line2, commandLine("definitions import --dry-run FILE")},
+		{"definitions on standard input", definitions, "", line2, commandLine("definitions import --dry-run -")},
 		{"definitions by REST", definitions, "", line2, upload(api + "/api/v1/definitions?dry_run=true")},
-		{"messages", messages, "", line2, thenReceive(command("queue import q FILE"))},
-		{"messages on standard input", messages, "", line2, thenReceive(command("queue import q"))},
+		{"messages", messages, "", line2, thenReceive(commandLine("queue import q FILE"))},
+		{"messages on standard input", messages, "", line2, thenReceive(commandLine("queue import q"))},
 		{"messages by REST", messages, "", "invalid UTF-8", thenReceive(upload(api + "/api/v1/queues/q/import"))},
-		{"pub --lines", "a\nü\n", "", "", thenReceive(command("pub --lines q"))},
+		{"pub --lines", "a\nü\n", "", "", thenReceive(commandLine("pub --lines q"))},
 		{"JSON Schema", "{\n\"const\": \"ü\"}\n", "", line2, checkSettings("jsonschema: {rules: [{queue: q, schema_file: FILE}]}")},
 		{"JWKS", jwks, "", line2, checkSettings("jwt: {jwks_file: FILE, issuer: a, audience: b}")},
-		{"ElasticMQ", "queues {\nq.tags.city = Zürich\n}\n", "# %s", line2, command("config convert FILE")},
-		{"Mosquitto", "allow_anonymous true\npersistence_location /ü\n", "# %s", line2, command("config convert FILE --from mosquitto --out DIR")},
+		{"ElasticMQ", "queues {\nq.tags.city = Zürich\n}\n", "# %s", line2, commandLine("config convert FILE")},
+		{"Mosquitto", "allow_anonymous true\npersistence_location /ü\n", "# %s", line2, commandLine("config convert FILE --from mosquitto --out DIR")},
 		{"ActiveMQ", xml, "<!-- %s -->", line2, convertActiveMQ("")},
 		{"properties", "name=ue\n", "# %s", "", convertActiveMQ(`<beans><property-placeholder location="FILE"/>` +
 			`<broker><plugins><simpleAuthenticationPlugin><users><authenticationUser username="a" password="${name}"/>` +
@@ -151,14 +153,18 @@ func textReaders(t *testing.T) []textReader {
 }
 
 func pemReaders(t *testing.T) []textReader {
-	ca, root, err := generateCA()
+	_, root, err := generateCA()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ca, err := tls.X509KeyPair([]byte(root.cert), []byte(root.key))
 	if err != nil {
 		t.Fatal(err)
 	}
 	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: time.Now().AddDate(1, 0, 0)}
-	signer := *ca.cert
+	signer := *ca.Leaf
 	signer.KeyUsage |= x509.KeyUsageCRLSign
-	der, err := x509.CreateRevocationList(rand.Reader, list, &signer, ca.key.(crypto.Signer))
+	der, err := x509.CreateRevocationList(rand.Reader, list, &signer, ca.PrivateKey.(crypto.Signer))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,8 +197,8 @@ func pemReaders(t *testing.T) []textReader {
 		"bridge ca_file":   remote("ca_file: FILE"),
 		"bridge cert_file": remote("cert_file: FILE, key_file: FILE"),
 		"MySQL ssl-ca":     check("cluster: {database_url: 'mysql://u@127.0.0.1:1/d?ssl-ca=FILE'}"),
-		"--ca":             command("queue ls -o json none --ca FILE"),
-		"--cert":           command("queue ls -o json none --cert FILE"),
+		"--ca":             commandLine("queue ls -o json none --ca FILE"),
+		"--cert":           commandLine("queue ls -o json none --cert FILE"),
 	} {
 		readers = append(readers, textReader{name, pair, "# %s", damaged, read})
 	}
@@ -206,8 +212,8 @@ func saveText(t *testing.T, path, text string) {
 	}
 }
 
-// command runs a command line in which FILE is the file, and DIR is a directory beside it. The file is also standard input.
-func command(line string) readFunc {
+// commandLine runs a command in which FILE is the file, and DIR is a directory beside it. The file is also standard input.
+func commandLine(line string) readFunc {
 	return func(t *testing.T, path string) (string, error) {
 		in, err := os.Open(path)
 		if err != nil {
@@ -227,7 +233,7 @@ func command(line string) readFunc {
 func checkSettings(yaml string) readFunc {
 	return func(t *testing.T, path string) (string, error) {
 		saveText(t, path+".yaml", strings.ReplaceAll(yaml, "FILE", path))
-		return command("config check FILE")(t, path+".yaml")
+		return commandLine("config check FILE")(t, path+".yaml")
 	}
 }
 
@@ -239,7 +245,7 @@ func convertActiveMQ(xml string) readFunc {
 			path += ".xml"
 		}
 		defer os.RemoveAll(path + ".d")
-		if _, err := command("config convert FILE --from activemq --out DIR")(t, path); err != nil {
+		if _, err := commandLine("config convert FILE --from activemq --out DIR")(t, path); err != nil {
 			return "", err
 		}
 		text, err := os.ReadFile(filepath.Join(path+".d", "broker.yaml"))
@@ -288,13 +294,19 @@ func loadVariable(_ *testing.T, path string) (string, error) {
 	return loaded.Config.Storage.Dir, err
 }
 
-func loadToken(_ *testing.T, path string) (string, error) {
-	_, header, err := credentials{tokenFile: path}.load()
-	return header.Get("Authorization"), err
+// loadToken returns the Authorization header that a command sends.
+func loadToken(t *testing.T, path string) (header string, err error) {
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		header = r.Header.Get("Authorization")
+		fmt.Fprint(w, "{}")
+	}))
+	_, err = commandLine("queue ls --token-file FILE --admin "+api.URL)(t, path)
+	api.Close()
+	return header, err
 }
 
 func addUser(t *testing.T, path string) (string, error) {
-	if _, err := command("user add ann --replace --users-file FILE.users")(t, path); err != nil {
+	if _, err := commandLine("user add ann --replace --users-file FILE.users")(t, path); err != nil {
 		return "", err
 	}
 	text, _ := os.ReadFile(path + ".users")
@@ -306,7 +318,7 @@ func addUser(t *testing.T, path string) (string, error) {
 }
 
 func removeUser(t *testing.T, path string) (string, error) {
-	if _, err := command("user rm jürgen --users-file FILE")(t, path); err != nil {
+	if _, err := commandLine("user rm jürgen --users-file FILE")(t, path); err != nil {
 		return "", err
 	}
 	text, err := os.ReadFile(path)

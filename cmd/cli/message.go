@@ -60,9 +60,10 @@ func newPubCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "name")
-	addPub(cmd, std, c, func(ctx context.Context, queue string, batch []adminapi.NewMessage) error {
+	overSTOMP := &stompPublisher{client: c}
+	addPub(cmd, std, overSTOMP, func(ctx context.Context, queue string, batch []adminapi.NewMessage) error {
 		if isSTOMP(c.base) {
-			return c.publishSTOMP(ctx, out, queueDestination(queue), batch, false)
+			return overSTOMP.publish(ctx, out, queueDestination(queue), batch, false)
 		}
 		return publish(ctx, c, out, std.err, queue, batch)
 	})
@@ -74,7 +75,7 @@ func newPubCommand(std streams) *cobra.Command {
 // When the command runs, it calls send with each batch of messages. The "to" argument of send is the destination queue
 // or topic, taken from the command's first argument.
 func addPub(
-	cmd *cobra.Command, std streams, c *client,
+	cmd *cobra.Command, std streams, overSTOMP *stompPublisher,
 	send func(ctx context.Context, to string, batch []adminapi.NewMessage) error,
 ) {
 	var p pubFlags
@@ -91,7 +92,7 @@ func addPub(
 		if err := p.prepareDelay(cmd); err != nil {
 			return err
 		}
-		defer func() { c.stomp.close(cmd.Context()) }()
+		defer func() { overSTOMP.conn.close(cmd.Context()) }()
 		send := func(batch []adminapi.NewMessage) error {
 			p.delayUntilDue(batch)
 			return send(cmd.Context(), args[0], batch)

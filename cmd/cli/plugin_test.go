@@ -65,24 +65,24 @@ func helpText(t *testing.T, args string, extra ...plugins.Plugin) string {
 }
 
 func TestHelpFitsOnTwoScreens(t *testing.T) {
-	for _, command := range []string{"", "serve", "config check", "config show"} {
-		text := helpText(t, command+" --help")
+	for _, name := range []string{"", "serve", "config check", "config show"} {
+		text := helpText(t, name+" --help")
 		if n := strings.Count(text, "\n"); n > 48 || regexp.MustCompile(`.{101}`).MatchString(text) {
-			t.Errorf("broker %s --help has %d lines, want at most 48 of at most 100 columns:\n%s", command, n, text)
+			t.Errorf("broker %s --help has %d lines, want at most 48 of at most 100 columns:\n%s", name, n, text)
 		}
 		wantMatches(t, text, `-c, --config FILE`, `--help-all`)
-		wantMatches(t, helpText(t, command+" --help-all", newAcme()),
+		wantMatches(t, helpText(t, name+" --help-all", newAcme()),
 			`Storage:\n +--data`, `SQS:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
 	}
 }
 
 func TestHelpListsCommandsAndCommonFlags(t *testing.T) {
 	wantMatches(t, helpText(t, "--help"), `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
-	serve := helpText(t, "serve --help")
-	wantMatches(t, serve, `--mqtt-listen ADDR .*\(default :1883\)`)
+	serveHelp := helpText(t, "serve --help")
+	wantMatches(t, serveHelp, `--mqtt-listen ADDR .*\(default :1883\)`)
 	for _, group := range serveFlags(newRootCommand(streams{}, broker.Standard())) {
 		for _, f := range group.flags {
-			wantMatches(t, serve, ` --`+f.name+` `)
+			wantMatches(t, serveHelp, ` --`+f.name+` `)
 		}
 	}
 }
@@ -93,21 +93,6 @@ func TestRootCommandStartsOnlySelectedFrontends(t *testing.T) {
 	args := strings.Fields("--memory --frontends sqs,acme --sqs-listen :0 --admin-listen :0 --acme-bind :0 --acme-port 0")
 	run(ctx, args, streams{err: out}, append(broker.Standard(), newAcme())...)
 	wantMatches(t, out.text.String(), `orders\n  ACME +\S+:\d+\n +\S+ \(acme_stats\)\n  Admin`, `acme=\S+ acme_stats=\S+ admin=\S+ sqs=\S+\n`)
-}
-
-func TestDemoAssignsPortsToThirdPartyFrontends(t *testing.T) {
-	listeners, err := demoListeners([]plugins.Plugin{newAcme()}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	d := &demo{dir: t.TempDir(), shards: 1, listeners: listeners}
-	if err := d.prepare(); err != nil {
-		t.Fatal(err)
-	}
-	wantMatches(t, strings.Join(d.args(d.nodes[0]), " "), `MiB --acme-bind 127.0.0.1:\d{5} --acme-port \d{5} --admin-listen`)
-	if _, err := demoListeners([]plugins.Plugin{withConfig{newAcme(), nil}}, nil); err == nil {
-		t.Error("the demo accepted a frontend whose port cannot be changed")
-	}
 }
 
 func TestInvalidPluginSettingsAreStartupErrors(t *testing.T) {

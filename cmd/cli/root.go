@@ -16,7 +16,9 @@ import (
 // newRootCommand builds the command tree. Running "broker" without a subcommand is the same as "broker serve".
 func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	settings := newSettingFlags(list)
-	root := newServeCommand(std, "broker", settings)
+	b := thisBuild()
+	current := release{version: b.Version, revision: b.Revision}
+	root := newServeCommand(std, "broker", settings, current)
 	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
 	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory    # run a node without storing anything on disk; then, in another terminal:
@@ -24,7 +26,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands
-	root.Version = thisBuild().Version
+	root.Version = b.Version
 	root.SetHelpFunc(printHelp)
 	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(suggestFlag)
@@ -36,7 +38,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		}
 	}
 	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
-		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
+		newServeCommand(std, "serve", settings, current), newConfigCommand(std, settings), newReloadCommand(std),
 		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings),
 		newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std),

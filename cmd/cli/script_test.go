@@ -128,7 +128,8 @@ func ports(ts *testscript.TestScript, neg bool, args []string) {
 	var addrs map[string]string
 	ts.Check(json.Unmarshal(content, &addrs))
 	ts.Setenv("BROKER_ADMIN", "http://"+addrs["admin"])
-	ts.Setenv("ADMIN_TLS", "https://"+reachable(addrs["admin_tls"]))
+	_, tlsPort, _ := net.SplitHostPort(addrs["admin_tls"]) // most scripts have no such listener
+	ts.Setenv("ADMIN_TLS", "https://127.0.0.1:"+tlsPort)
 	ts.Setenv("STOMP", addrs["stomp"])
 	ts.Setenv("SQS", "http://"+addrs["sqs"])
 }

@@ -29,9 +29,14 @@ import (
 	"github.com/leasemq/broker/node"
 )
 
+// release identifies the binary in the banner, the log and the admin API.
+type release struct {
+	version, revision string
+}
+
 // newServeCommand returns the command that runs a node. The command exists under two names, so the caller passes the
 // name: "broker" for the root command, or "serve" for the subcommand.
-func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Command {
+func newServeCommand(std streams, name string, settings *settingFlags, build release) *cobra.Command {
 	var portsFile string
 	cmd := &cobra.Command{
 		Use:   name,
@@ -57,7 +62,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 			logWarnings(std.err, next)
 			return next, err
 		}
-		return serve(cmd.Context(), loaded.Config, settings, load, portsFile, std.err)
+		return serve(cmd.Context(), loaded.Config, settings, load, build, portsFile, std.err)
 	})
 	return cmd
 }
@@ -79,7 +84,7 @@ var spareThreads = sync.OnceFunc(func() {
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(
 	ctx context.Context, cfg configs.Config, settings *settingFlags, load func() (*configs.Loaded, error),
-	portsFile string, stderr io.Writer,
+	build release, portsFile string, stderr io.Writer,
 ) error {
 	log, level := newLogger(cfg.Log, stderr)
 	if os.Getenv("GOGC") == "" {
@@ -103,7 +108,6 @@ func serve(
 	}
 	systemd := newNotifier(cfg, log)
 	systemd.starting()
-	b := thisBuild()
 	reloads := reloader{
 		idle: make(chan *node.Node, 1), load: load, noFile: settings.noFile(), systemd: systemd, log: log, level: level,
 	}
@@ -119,7 +123,7 @@ func serve(
 		broker.WithPlugins(settings.plugins...),
 		broker.WithClustering(natsserver.Start),
 		broker.WithLogger(log),
-		broker.WithBuild(b.Version, b.Revision),
+		broker.WithBuild(build.version, build.revision),
 	)
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		systemd.stopping()
@@ -141,8 +145,8 @@ func serve(
 	}
 	// The level is valid, and may have changed while the node was a standby.
 	_ = level.UnmarshalText([]byte(running.Config().Log.Level))
-	printBanner(stderr, cfg, settings.plugins, running.Addrs())
-	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(running)...)...)
+	printBanner(stderr, build.version, cfg, settings.plugins, running.Addrs())
+	log.Info("ready", append([]any{"version", build.version, "storage", storageText(cfg)}, listenerAttrs(running)...)...)
 	systemd.ready()
 	context.AfterFunc(ctx, func() {
 		systemd.stopping()

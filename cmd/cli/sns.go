@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"net/url"
 	"strconv"
 	"strings"
@@ -69,7 +68,7 @@ func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.Top
 	for {
 		var page sns.TopicList
 		err := call(ctx, c, withQuery(adminapi.PluginStatus[sns.TopicList]("sns", "topics"), query), nil, &page)
-		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
+		if hasExitCode(err, exitNotFound) {
 			return nil, errSNSOff()
 		}
 		all = append(all, page.Topics...)

@@ -192,23 +192,29 @@ type stompSent struct {
 	Bytes       int    `json:"bytes"`
 }
 
-// publishSTOMP sends the messages in order and waits for a RECEIPT frame for each.
-func (c *client) publishSTOMP(
+// stompPublisher sends the messages of a "pub" command if --admin is a stomp:// address.
+type stompPublisher struct {
+	client *client
+	conn   *stompConn // nil before the first message
+}
+
+// publish sends the messages in order and waits for a RECEIPT frame for each.
+func (p *stompPublisher) publish(
 	ctx context.Context, out *output, destination string, batch []adminapi.NewMessage, retain bool,
 ) error {
 	var sent []stompSent
 	t := table{header: []string{"DESTINATION", "BYTES"}}
 	for _, m := range batch {
 		header, err := sendHeaders(m, retain)
-		if err == nil && c.stomp == nil {
-			c.stomp, err = dialSTOMP(ctx, c.base)
+		if err == nil && p.conn == nil {
+			p.conn, err = dialSTOMP(ctx, p.client.base)
 		}
 		if err != nil {
 			return err
 		}
 		body := append([]byte(m.Body), m.BodyBase64...)
-		err = c.stomp.call(ctx, func() error {
-			return c.stomp.Send(destination, m.ContentType, body, stomp.SendOpt.Receipt, func(f *frame.Frame) error {
+		err = p.conn.call(ctx, func() error {
+			return p.conn.Send(destination, m.ContentType, body, stomp.SendOpt.Receipt, func(f *frame.Frame) error {
 				f.Header.AddHeader(header)
 				return nil
 			})

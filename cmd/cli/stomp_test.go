@@ -22,22 +22,22 @@ func TestSTOMPReceiveAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	}
 	defer n.Close()
 	bodies := strings.Repeat("binary\x00\xff\n", 50)
-	command := func(line string, out io.Writer, want int) {
+	expect := func(line string, out io.Writer, want int) {
 		t.Helper()
 		args := strings.Fields(line + " --admin stomp://" + n.Addr("stomp"))
 		if got := run(t.Context(), args, streams{strings.NewReader(bodies), out, t.Output()}); got != want {
 			t.Fatalf("%s: exit code %d, want %d", line, got, want)
 		}
 	}
-	command("pub /queue/q --lines", io.Discard, exitOK)
+	expect("pub /queue/q --lines", io.Discard, exitOK)
 	_, broken := io.Pipe()
 	_ = broken.Close()
-	command("receive q", broken, exitError)
-	command("receive q --keep", broken, exitError)
+	expect("receive q", broken, exitError)
+	expect("receive q --keep", broken, exitError)
 	var out strings.Builder
-	command("receive q --count 50 --timeout 10s --keep", &out, exitOK)
-	command("receive q --count 50 --timeout 10s", &out, exitOK)
-	command("receive q --all --timeout 1ms", &out, exitOK)
+	expect("receive q --count 50 --timeout 10s --keep", &out, exitOK)
+	expect("receive q --count 50 --timeout 10s", &out, exitOK)
+	expect("receive q --all --timeout 1ms", &out, exitOK)
 	if out.String() != bodies+bodies {
 		t.Errorf("got %q, want each body twice", &out)
 	}

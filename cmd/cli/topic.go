@@ -120,10 +120,11 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 	var retain bool
 	cmd.Flags().BoolVar(&retain, "retain", false, "store as the topic's retained message; an empty body removes it")
 	var firstBatch sync.Once
-	addPub(cmd, std, c, func(ctx context.Context, topic string, batch []adminapi.NewMessage) error {
+	overSTOMP := &stompPublisher{client: c}
+	addPub(cmd, std, overSTOMP, func(ctx context.Context, topic string, batch []adminapi.NewMessage) error {
 		firstBatch.Do(func() { warn(std.err, match.TopicHint(topic)) })
 		if isSTOMP(c.base) {
-			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
+			return overSTOMP.publish(ctx, out, topicDestination(topic), batch, retain)
 		}
 		req := adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
 		var res adminapi.TopicResponse
