@@ -52,6 +52,9 @@ func (c *client) redacted() string {
 	return urlCredentials.ReplaceAllString(c.base, "$1")
 }
 
+// connectionAnnotation marks the flags that all client commands share. Only "broker help connecting" lists them.
+const connectionAnnotation = "connection"
+
 // addClient adds the --admin flag and the credential flags to cmd and its subcommands.
 func addClient(cmd *cobra.Command) *client {
 	c := &client{}
@@ -124,6 +127,9 @@ func openStream[Out any](
 func undecoded[In, Out any](op adminapi.Operation[In, Out]) adminapi.Operation[In, jsontext.Value] {
 	return adminapi.Operation[In, jsontext.Value](op)
 }
+
+// jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
+type jsonText []byte
 
 // do is the part of call that does not depend on types. Commands use call.
 func (c *client) do(ctx context.Context, op adminapi.Spec, in, out any) error {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -213,15 +212,6 @@ func (d *demo) prepare() error {
 }
 
 func (d *demo) configFile() string { return filepath.Join(d.dir, "shards.yaml") }
-
-// removeStalePorts removes the file in which a previous run saved its listener addresses (--ports-file). A reader that
-// waits for the file would otherwise get the old addresses.
-func removeStalePorts(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove old ports file: %w", err)
-	}
-	return nil
-}
 
 // args returns a node's command-line arguments.
 func (d *demo) args(n *demoNode) []string {

@@ -23,9 +23,6 @@ import (
 // maxEditAttempts limits how often editDefinition starts again.
 const maxEditAttempts = 100
 
-// jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
-type jsonText []byte
-
 // importText returns the operation that imports the text of a file.
 func importText() adminapi.Operation[jsonText, adminapi.Imported] {
 	return adminapi.Operation[jsonText, adminapi.Imported](adminapi.ImportDefinitions)

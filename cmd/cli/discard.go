@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"strings"
 
@@ -85,46 +84,4 @@ func announceDiscards(w io.Writer, estimate adminapi.DiscardEstimate) string {
 		what += ", and possibly more that cannot be counted now"
 	}
 	return what
-}
-
-// announceBacklog returns a function that prints how many messages are lost with a queue or a session.
-func announceBacklog(std streams, c *client) func(*cobra.Command, string) error {
-	return func(cmd *cobra.Command, name string) error {
-		var q adminapi.Queue
-		switch err := call(cmd.Context(), c, at(adminapi.GetQueue, name), nil, &q); {
-		case err == nil:
-			printEscaped(std.err, "%s: %s would be discarded\n", name, messagesText(q.Stats.Messages, q.Stats.Partial))
-			if h := q.History; h != nil {
-				printEscaped(std.err, "%s: its history of %s would be discarded too\n",
-					name, messagesText(h.Entries, q.Stats.Partial))
-			}
-		case !hasExitCode(err, exitNotFound): // a session need not have a queue
-			return fmt.Errorf("cannot count the messages of %s (--yes skips the count): %w", name, err)
-		}
-		return nil
-	}
-}
-
-// announceHistory is like announceBacklog for the history of a queue.
-func announceHistory(std streams, c *client) func(*cobra.Command, string) error {
-	return func(cmd *cobra.Command, name string) error {
-		var q adminapi.Queue
-		err := call(cmd.Context(), c, at(adminapi.GetQueue, name), nil, &q)
-		if h := q.History; err == nil && h != nil {
-			printEscaped(std.err, "%s: its history of %s would be discarded\n",
-				name, messagesText(h.Entries, q.Stats.Partial))
-		}
-		return err
-	}
-}
-
-// messagesText formats a number of messages, which is a lower bound if partial is set.
-func messagesText(n int64, partial bool) string {
-	switch {
-	case partial:
-		return fmt.Sprintf("at least %d messages", n)
-	case n == 1:
-		return "1 message"
-	}
-	return fmt.Sprintf("%d messages", n)
 }

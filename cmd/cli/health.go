@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,9 +13,6 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
-
-// maxHealthBytes limits the size of a health check's response.
-const maxHealthBytes = 64 << 10
 
 func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd := &cobra.Command{
@@ -80,42 +74,4 @@ func localAdminURL(cfg configs.Config) (string, error) {
 		host = "127.0.0.1" // a listener on "::" accepts IPv4 too
 	}
 	return "http://" + net.JoinHostPort(host, port), nil
-}
-
-// checkHealth runs a health check, without a password or token. If the check fails, the error includes the
-// node's reasons. Configuration that is not in effect causes only a warning.
-func (c *client) checkHealth(ctx context.Context,
-	check adminapi.Operation[adminapi.None, adminapi.Raw], warnings io.Writer,
-) error {
-	endpoint, err := c.endpoint(adminapi.Spec(with(check, "verbose", "true")).URL())
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(ctx, check.Method, endpoint, nil)
-	if err != nil {
-		return fail(exitUsage, err)
-	}
-	config, err := c.credentials.withEnvironment().tlsConfig()
-	if err != nil {
-		return fail(exitUsage, err)
-	}
-	// This transport ignores HTTP_PROXY, which container engines often set in every container.
-	res, err := (&http.Transport{TLSClientConfig: config, DisableKeepAlives: true}).RoundTrip(req)
-	if err != nil {
-		return fmt.Errorf("no response from %s: %w", c.redacted(), err)
-	}
-	defer res.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(res.Body, maxHealthBytes)) // the status alone is enough to report
-	var reasons strings.Builder
-	for line := range strings.Lines(strings.TrimSuffix(string(body), "failed\n")) {
-		if problem, ok := strings.CutPrefix(line, "[+] configuration: needs attention: "); ok {
-			printEscaped(warnings, "warning: the configuration needs attention: %s\n", strings.TrimSpace(problem))
-		} else if !strings.HasPrefix(line, "[+] ") {
-			reasons.WriteString(line)
-		}
-	}
-	if res.StatusCode == http.StatusOK {
-		return nil
-	}
-	return fmt.Errorf("%s returned %s: %s", check.Path, res.Status, strings.TrimSpace(reasons.String()))
 }

@@ -12,12 +12,6 @@ import (
 // helpWidth is the column at which flag descriptions wrap.
 const helpWidth = 100
 
-// groupAnnotation is the key of a pflag annotation. Its value is the heading under which the help lists the flag.
-const groupAnnotation = "group"
-
-// connectionAnnotation marks the flags that all client commands share. Only "broker help connecting" lists them.
-const connectionAnnotation = "connection"
-
 // newConnectingTopic returns the help topic for the connection flags.
 func newConnectingTopic() *cobra.Command {
 	example := new(cobra.Command)
@@ -80,16 +74,6 @@ func groupNames(cmd *cobra.Command, group string) (names []string) {
 		}
 	}
 	return names
-}
-
-// helpAllFlag names the flag that prints the help with every setting.
-const helpAllFlag = "help-all"
-
-// addHelpAll adds --help-all to a command that accepts the node's settings.
-func addHelpAll(cmd *cobra.Command) {
-	cmd.Flags().BoolFunc(helpAllFlag, "show the help with the flags of all settings", func(value string) error {
-		return cmd.Flags().Set("help", value)
-	})
 }
 
 // flagHelp returns the help text for a command's flags, grouped under headings. There is a flag for nearly every node

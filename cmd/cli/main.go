@@ -5,7 +5,6 @@ package cli
 
 import (
 	"context"
-	"io"
 	"os"
 	"os/signal"
 	"runtime/debug"
@@ -34,13 +33,6 @@ func Main(list ...plugins.Plugin) {
 	// a second signal kills the process.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, os.Args[1:], streams{os.Stdin, os.Stdout, os.Stderr}, list...))
-}
-
-// streams holds a command's stdin, stdout and stderr. Results go to stdout and diagnostics to stderr.
-type streams struct {
-	in  io.Reader
-	out io.Writer
-	err io.Writer
 }
 
 // run executes one command line and returns the exit code.

@@ -491,3 +491,13 @@ func noAddressArgument(_ *cobra.Command, args []string) error {
 	}
 	return nil
 }
+
+// asPipe returns the file of a stream that is a pipe, and otherwise nil.
+func asPipe(stream any) *os.File {
+	if f, ok := stream.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
+			return f
+		}
+	}
+	return nil
+}

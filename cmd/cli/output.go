@@ -148,31 +148,6 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// asPipe returns the file of a stream that is a pipe, and otherwise nil.
-func asPipe(stream any) *os.File {
-	if f, ok := stream.(*os.File); ok {
-		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
-			return f
-		}
-	}
-	return nil
-}
-
-// bytesText formats an approximate size, such as 1.5MiB, in a form that configs.ParseSize accepts.
-func bytesText(n int64) string {
-	const units = "KMGT"
-	if n < 1024 {
-		return fmt.Sprint(n)
-	}
-	v := float64(n) / 1024
-	i := 0
-	for v >= 1024 && i < len(units)-1 {
-		v = v / 1024
-		i = i + 1
-	}
-	return fmt.Sprintf("%.1f%ciB", v, units[i])
-}
-
 // warn prints the warnings that are not empty.
 func warn(w io.Writer, warnings ...string) {
 	for _, warning := range warnings {

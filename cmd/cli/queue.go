@@ -1,10 +1,8 @@
 package cli
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
-	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -96,27 +94,11 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// partialCounts explains adminapi.Stats.Partial.
-const partialCounts = "incomplete, because a shard is unreachable; see 'broker shard ls'"
-
-func count(n int64) string { return strconv.FormatInt(n, 10) }
-
 func rate(perSecond *float64) string {
 	if perSecond == nil {
 		return "-"
 	}
 	return strconv.FormatFloat(*perSecond, 'f', -1, 64)
-}
-
-// atLeast marks a partial figure as a lower bound. A lower bound of zero says nothing, so it becomes a dash.
-func atLeast(partial bool, figure string) string {
-	if !partial {
-		return figure
-	}
-	if !strings.ContainsAny(figure, "123456789") {
-		return "-"
-	}
-	return figure + "+"
 }
 
 // consumersText formats the number of a queue's consumers. Some polling clients cannot be counted.
@@ -128,14 +110,6 @@ func consumersText(q adminapi.Queue) string {
 		return "polling"
 	}
 	return fmt.Sprint(q.Consumers, "+polling")
-}
-
-// age formats the time since t, or returns "-" if t is zero.
-func age(t time.Time) string {
-	if t.IsZero() {
-		return "-"
-	}
-	return max(0, time.Since(t)).Truncate(time.Second).String()
 }
 
 // showQueue prints a queue's settings and statistics.
@@ -237,8 +211,6 @@ func placementText(p adminapi.Placement) string {
 	}
 	return strings.Join(items, ", ")
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
@@ -350,49 +322,14 @@ func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.
-// Before it asks, it calls announce, which may be nil, for each argument.
-func newDestructiveCommand(
-	std streams, use, short, verb string, announce, do func(*cobra.Command, string) error,
-) *cobra.Command {
-	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.MinimumNArgs(1)}
-	cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
-	cmd.RunE = destructiveAction(std, verb, announce, do)
-	return cmd
-}
-
-// destructiveAction returns the action of a command from newDestructiveCommand.
-func destructiveAction(
-	std streams, verb string, announce, do func(*cobra.Command, string) error,
-) func(*cobra.Command, []string) error {
-	return action(func(cmd *cobra.Command, args []string) error {
-		if yes, _ := cmd.Flags().GetBool("yes"); !yes {
-			for i := 0; announce != nil && i < len(args); i++ {
-				if err := announce(cmd, args[i]); err != nil {
-					return err
-				}
-			}
-			if err := confirm(std, fmt.Sprintf("%s %s", verb, strings.Join(args, ", "))); err != nil {
-				return err
-			}
+// warnOverridden prints a warning for each setting in which a queue differs from the configuration file.
+func warnOverridden(std streams, q adminapi.Queue) {
+	for _, key := range sortedKeys(q.Overridden) {
+		outlook := "applies again at the next start, failover or reload; edit the file to keep this change"
+		if queuesettings.Fixed(key, q.Kind == "fifo") {
+			outlook = "cannot be applied to an existing queue"
 		}
-		for _, name := range args {
-			if err := do(cmd, name); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-func confirm(std streams, what string) error {
-	if !isTerminal(std.in) {
-		return failf(exitUsage, "this would %s; pass --yes to confirm", what)
+		printEscaped(std.err, "warning: the configuration file declares %s: %s, which %s\n",
+			key, q.Overridden[key], outlook)
 	}
-	printEscaped(std.err, "Really %s? [y/N] ", what)
-	answer, _ := bufio.NewReader(std.in).ReadString('\n')
-	if a := strings.ToLower(strings.TrimSpace(answer)); a != "y" && a != "yes" {
-		return failf(exitError, "aborted")
-	}
-	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
-	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 func newReloadCommand(std streams) *cobra.Command {
@@ -97,16 +96,4 @@ func previewReload(ctx context.Context, std streams, c *client, out *output) err
 		return failf(exitUsage, "only part of the configuration would be applied: %s", strings.Join(res.Errors, "; "))
 	}
 	return nil
-}
-
-// warnOverridden prints a warning for each setting in which a queue differs from the configuration file.
-func warnOverridden(std streams, q adminapi.Queue) {
-	for _, key := range sortedKeys(q.Overridden) {
-		outlook := "applies again at the next start, failover or reload; edit the file to keep this change"
-		if queuesettings.Fixed(key, q.Kind == "fifo") {
-			outlook = "cannot be applied to an existing queue"
-		}
-		printEscaped(std.err, "warning: the configuration file declares %s: %s, which %s\n",
-			key, q.Overridden[key], outlook)
-	}
 }

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker"
@@ -268,33 +266,6 @@ func newLogger(cfg configs.Log, w io.Writer) (*slog.Logger, *slog.LevelVar) {
 		return slog.New(slog.NewJSONHandler(printable.JSONWriter{To: w}, options)), level
 	}
 	return slog.New(slog.NewTextHandler(w, options)), level
-}
-
-// writePorts writes addrs as JSON atomically, so that readers never see a partial file.
-func writePorts(path string, addrs any) error {
-	b, err := json.Marshal(addrs, json.Deterministic(true))
-	if err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
-	if err != nil {
-		return fmt.Errorf("write ports file: %w", err)
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err == nil {
-		err = f.Chmod(0o644)
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-		return fmt.Errorf("write ports file: %w", err)
-	}
-	return nil
 }
 
 // listenerAttrs returns the listener names and addresses as log attributes.

@@ -19,6 +19,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
+// groupAnnotation is the key of a pflag annotation. Its value is the heading under which the help lists the flag.
+const groupAnnotation = "group"
+
+// helpAllFlag names the flag that prints the help with every setting.
+const helpAllFlag = "help-all"
+
 // settingFlags holds the flags shared by the commands that load a node's configuration.
 type settingFlags struct {
 	flags   *pflag.FlagSet
@@ -152,6 +158,13 @@ func (s *settingFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(s.flags)
 	addHelpAll(cmd)
+}
+
+// addHelpAll adds --help-all to a command that accepts the node's settings.
+func addHelpAll(cmd *cobra.Command) {
+	cmd.Flags().BoolFunc(helpAllFlag, "show the help with the flags of all settings", func(value string) error {
+		return cmd.Flags().Set("help", value)
+	})
 }
 
 // load reads the settings from the configuration files, the environment and the flags.

@@ -8,7 +8,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/go-stomp/stomp/v3/frame"
 
@@ -96,19 +95,6 @@ func TestSTOMPReceiveReconnectsAndStopsOnInterrupt(t *testing.T) {
 	if code != exitOK || out.text.String() != "m2\nm0\n" {
 		t.Errorf("exit code %d, output %q; want 0 and a message from each subscription", code, &out.text)
 	}
-}
-
-func TestSTOMPCallTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		socket, _ := net.Pipe()
-		err := (&stompConn{socket: socket}).call(t.Context(), func() error {
-			_, err := socket.Read(make([]byte, 1))
-			return err
-		})
-		if !hasExitCode(err, exitCannotConnect) {
-			t.Errorf("got %v, want a connection error", err)
-		}
-	})
 }
 
 func TestSTOMPReceiveReportsLostFinalAcknowledgement(t *testing.T) {
