@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 // The banner and the log must show every listener, including those with TLS.
@@ -30,7 +31,7 @@ func TestBannerListsAllListeners(t *testing.T) {
 		"serve", "--memory", "--frontends", "sqs,stomp", "--sqs-listen", ":0", "--admin-listen", ":0",
 		"--stomp-listen", ":0", "--stomp-ws-listen", ":0", "--stomp-tls-listen", ":0", "--stomp-ws-tls-listen", ":0",
 		"--tls-cert", cert, "--tls-key", key,
-	}, streams{strings.NewReader(""), io.Discard, out}, broker.Standard()...)
+	}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: out}, broker.Standard()...)
 	if code != 0 {
 		t.Fatalf("broker exited with code %d, want 0; output: %s", code, out.text.String())
 	}
@@ -49,7 +50,7 @@ func TestBannerNamesThePublicHostOfTLSListeners(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "leasemq")
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "msg=ready", stop: stop}
-	std := streams{strings.NewReader(""), io.Discard, out}
+	std := command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: out}
 	run(ctx, []string{"init", dir, "--host", "mq.example.org"}, std, broker.Standard()...)
 	out.text.Reset()
 	run(ctx, []string{
@@ -74,7 +75,7 @@ func TestBannerOfAClusterNodeOffersNoCredentials(t *testing.T) {
 		"serve", "--data", t.TempDir(), "--frontends", "sqs", "--sqs-listen", ":0", "--admin-listen", ":0",
 		"--node", "a", "--gossip-listen", addrs[0], "--join", strings.Join(addrs[:3], ","),
 		"--cluster-relay-listen", ":0", "--cluster-listen", addrs[3],
-	}, streams{strings.NewReader(""), io.Discard, out}, broker.Standard()...)
+	}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: out}, broker.Standard()...)
 	if want := "AWS_ACCESS_KEY_ID=... "; !strings.Contains(out.text.String(), want) {
 		t.Errorf("the banner lacks %q:\n%s", want, out.text.String())
 	}
@@ -91,7 +92,7 @@ func TestPortInUseNamesTheFlag(t *testing.T) {
 		run(t.Context(), []string{
 			"--memory", "--frontends", "sqs,mqtt", "--sqs-listen", ":0", "--admin-listen", ":0", "--mqtt-listen", ":0",
 			"--mqtt-ws-listen", ":0", flag, taken.Addr().String(),
-		}, streams{strings.NewReader(""), io.Discard, &out}, broker.Standard()...)
+		}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: &out}, broker.Standard()...)
 		if !strings.Contains(out.String(), "choose another with "+flag) {
 			t.Errorf("the error does not name %s: %s", flag, &out)
 		}

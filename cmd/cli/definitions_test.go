@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 func TestImportWithLostResponseSaysHowToRecover(t *testing.T) {
@@ -38,7 +39,7 @@ func TestImportWithLostResponseSaysHowToRecover(t *testing.T) {
 		{direct, "user key add key --replace", "generated credential"},
 	} {
 		var out strings.Builder
-		run(t.Context(), strings.Fields(step.command+" --admin "+step.address), streams{strings.NewReader(file), &out, &out}, broker.Standard()...)
+		run(t.Context(), strings.Fields(step.command+" --admin "+step.address), command.Streams{In: strings.NewReader(file), Out: &out, Err: &out}, broker.Standard()...)
 		wantMatches(t, out.String(), step.want)
 	}
 }

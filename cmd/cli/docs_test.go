@@ -12,6 +12,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/cmd/cli/internal/serve"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/node"
@@ -27,7 +29,7 @@ func TestCommandReference(t *testing.T) {
 	var b strings.Builder
 	topic := newConnectingTopic()
 	fmt.Fprintf(&b, "\n## Connection flags\n\n%s.\n\n```\n%s\n```\n", topic.Short, topic.Long)
-	root := newRootCommand(streams{}, broker.Standard())
+	root := newRootCommand(command.Streams{}, broker.Standard())
 	first := []string{"serve", "init", "status", "pub", "receive", "queue"}
 	rank := func(cmd *cobra.Command) int { return slices.Index(append(first, cmd.Name()), cmd.Name()) }
 	commands := slices.Clone(root.Commands())
@@ -92,7 +94,7 @@ func TestConfigurationReference(t *testing.T) {
 		if f.Hidden {
 			continue
 		}
-		title := settingGroup(f)
+		title := serve.SettingGroup(f)
 		if groups[title] == nil {
 			titles = append(titles, title)
 		}
@@ -109,7 +111,7 @@ func TestConfigurationReference(t *testing.T) {
 		if !ok {
 			t.Fatalf("there is no setting %s", common[0])
 		}
-		fmt.Fprintf(&b, "| [`%s`](#%s) | %s | %s |\n", f.Key, anchor(settingGroup(f)), defaultCell(f), common[1])
+		fmt.Fprintf(&b, "| [`%s`](#%s) | %s | %s |\n", f.Key, anchor(serve.SettingGroup(f)), defaultCell(f), common[1])
 	}
 	b.WriteString("\n## Keys\n\n" +
 		"A change needs a restart, unless the key is marked *reloads*. With *rereads*, the broker rereads the file,\n" +
@@ -143,7 +145,7 @@ func anchor(heading string) string {
 }
 
 // settingText returns a setting's help, with the wildcard * escaped for Markdown.
-func settingText(f configs.Field) string { return strings.ReplaceAll(settingHelp(f), "*", `\*`) }
+func settingText(f configs.Field) string { return strings.ReplaceAll(serve.SettingHelp(f), "*", `\*`) }
 
 func defaultCell(f configs.Field) string {
 	if f.Default == "" {
@@ -231,8 +233,8 @@ func describeFlags(cmd *cobra.Command, owners map[string]string) (usage, notes s
 	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		switch {
-		case f.Hidden, f.Annotations[connectionAnnotation] != nil, f.Annotations[groupAnnotation] != nil:
-		case f.Name == helpAllFlag:
+		case f.Hidden, f.Annotations[command.ConnectionAnnotation] != nil, f.Annotations[serve.GroupAnnotation] != nil:
+		case f.Name == serve.HelpAllFlag:
 			notes += "\nIt also takes the flags of all [settings](configuration.md).\n"
 		case strings.HasPrefix(f.Usage, "output `FORMAT`"):
 			usage += " [-o FORMAT]"
@@ -247,7 +249,7 @@ func describeFlags(cmd *cobra.Command, owners map[string]string) (usage, notes s
 		}
 	})
 	own := &pflag.FlagSet{SortFlags: true}
-	for _, owner := range sortedKeys(byOwner) {
+	for _, owner := range command.SortedKeys(byOwner) {
 		var shared []string
 		for _, f := range byOwner[owner] {
 			if owner == cmd.CommandPath() || len(byOwner[owner]) < minShared {

@@ -24,6 +24,8 @@ import (
 	"unicode/utf16"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/cmd/cli/internal/setup"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins/passwd"
@@ -153,11 +155,11 @@ func textReaders(t *testing.T) []textReader {
 }
 
 func pemReaders(t *testing.T) []textReader {
-	_, root, err := generateCA()
+	_, root, err := setup.GenerateCA()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca, err := tls.X509KeyPair([]byte(root.cert), []byte(root.key))
+	ca, err := tls.X509KeyPair([]byte(root.Cert), []byte(root.Key))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +171,7 @@ func pemReaders(t *testing.T) []textReader {
 		t.Fatal(err)
 	}
 	crl := string(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}))
-	pair := string(root.cert) + string(root.key)
+	pair := string(root.Cert) + string(root.Key)
 	clean := filepath.Join(t.TempDir(), "pair.pem")
 	saveText(t, clean, pair)
 
@@ -222,7 +224,7 @@ func commandLine(line string) readFunc {
 		defer in.Close()
 		var out strings.Builder
 		args := strings.Fields(strings.NewReplacer("FILE", path, "DIR", path+".d").Replace(line))
-		if run(t.Context(), args, streams{in, &out, &out}, broker.Standard()...) != 0 {
+		if run(t.Context(), args, command.Streams{In: in, Out: &out, Err: &out}, broker.Standard()...) != 0 {
 			return "", errors.New(out.String())
 		}
 		return out.String(), nil

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 func TestExportPrintsTheBrokersLinesWithoutControlCharacters(t *testing.T) {
@@ -15,9 +17,9 @@ func TestExportPrintsTheBrokersLinesWithoutControlCharacters(t *testing.T) {
 	}))
 	defer api.Close()
 	var out bytes.Buffer
-	code := run(t.Context(), []string{"queue", "export", "q", "--admin", api.URL}, streams{out: &out, err: io.Discard})
+	code := run(t.Context(), []string{"queue", "export", "q", "--admin", api.URL}, command.Streams{Out: &out, Err: io.Discard})
 	want := `{"body":"é<\n\u007f\u009b\u202e!"}` + "\n" + `{"body":"b","newer_field":1}` + "\n"
-	if code != exitOK || out.String() != want {
+	if code != command.ExitOK || out.String() != want {
 		t.Errorf("exit code %d, stdout %q; want 0 and %q", code, &out, want)
 	}
 }

@@ -5,6 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 func TestIntegerFlagsAreDecimal(t *testing.T) {
@@ -19,5 +21,5 @@ func TestIntegerFlagsAreDecimal(t *testing.T) {
 			visit(sub)
 		}
 	}
-	visit(newRootCommand(streams{}, nil))
+	visit(newRootCommand(command.Streams{}, nil))
 }

@@ -7,6 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/cmd/cli/internal/serve"
 )
 
 // helpWidth is the column at which flag descriptions wrap.
@@ -15,12 +18,12 @@ const helpWidth = 100
 // newConnectingTopic returns the help topic for the connection flags.
 func newConnectingTopic() *cobra.Command {
 	example := new(cobra.Command)
-	addClient(example)
+	command.AddClient(example)
 	return &cobra.Command{
 		Use:   "connecting",
 		Short: "Every command that connects to a running broker accepts these flags",
 		Long: example.PersistentFlags().FlagUsagesWrapped(helpWidth) + "\n" +
-			passwordVariable + " and " + tokenVariable + " can hold the secret itself.\n" +
+			command.PasswordVariable + " and " + command.TokenVariable + " can hold the secret itself.\n" +
 			"After 'broker init DIR', run '. DIR/admin.env' to set the variables.",
 	}
 }
@@ -79,9 +82,9 @@ func groupNames(cmd *cobra.Command, group string) (names []string) {
 // flagHelp returns the help text for a command's flags, grouped under headings. There is a flag for nearly every node
 // setting, so only --help-all lists them all.
 func flagHelp(cmd *cobra.Command) string {
-	all := cmd.Flags().Changed(helpAllFlag)
+	all := cmd.Flags().Changed(serve.HelpAllFlag)
 	footer := ""
-	if !all && cmd.Flags().Lookup(helpAllFlag) != nil {
+	if !all && cmd.Flags().Lookup(serve.HelpAllFlag) != nil {
 		footer = fmt.Sprintf("\nRun '%s --help-all' for the flags of all settings.\n", cmd.CommandPath())
 		switch {
 		case !cmd.HasParent():
@@ -95,12 +98,12 @@ func flagHelp(cmd *cobra.Command) string {
 	groups := map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if f.Annotations[connectionAnnotation] != nil {
+		if f.Annotations[command.ConnectionAnnotation] != nil {
 			connects = true
 			return
 		}
 		title := "Flags"
-		if group := f.Annotations[groupAnnotation]; group != nil {
+		if group := f.Annotations[serve.GroupAnnotation]; group != nil {
 			if !all {
 				return
 			}
@@ -143,10 +146,10 @@ var basicFlags = []briefFlag{
 func serveFlags(cmd *cobra.Command) []briefGroup {
 	addresses := []briefFlag{{"listen", "HOST", "host for addresses that give only a port"}}
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if v, ok := f.Value.(*settingValue); ok && v.field.Key == v.field.Section+".listen" {
-			summary := "address of the " + v.field.Section + " frontend"
-			if v.field.OptIn != "" {
-				summary += ", usually " + v.field.OptIn + " (default off)"
+		if v, ok := f.Value.(*serve.SettingValue); ok && v.Field.Key == v.Field.Section+".listen" {
+			summary := "address of the " + v.Field.Section + " frontend"
+			if v.Field.OptIn != "" {
+				summary += ", usually " + v.Field.OptIn + " (default off)"
 			}
 			addresses = append(addresses, briefFlag{f.Name, "ADDR", summary})
 		}
@@ -195,7 +198,7 @@ func briefFlagHelp(cmd *cobra.Command, groups []briefGroup) string {
 				short = "-" + f.Shorthand + ","
 			}
 			fmt.Fprintf(&b, "  %3s --%-25s %s", short, f.Name+" "+brief.placeholder, brief.summary)
-			if _, isSetting := f.Value.(*settingValue); isSetting && brief.placeholder != "" && f.DefValue != "" {
+			if _, isSetting := f.Value.(*serve.SettingValue); isSetting && brief.placeholder != "" && f.DefValue != "" {
 				fmt.Fprintf(&b, " (default %s)", f.DefValue)
 			}
 			b.WriteString("\n")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-json-experiment/json"
 
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
@@ -35,8 +36,8 @@ func TestReceiveRetriesDuringFailover(t *testing.T) {
 	}))
 	defer api.Close()
 	var out, errs bytes.Buffer
-	code := run(t.Context(), []string{"receive", "orders", "--count", "1", "--admin", api.URL}, streams{in: strings.NewReader(""), out: &out, err: &errs})
-	if code != exitOK || out.String() != "kept\n" || requests["settle"] != 2 {
+	code := run(t.Context(), []string{"receive", "orders", "--count", "1", "--admin", api.URL}, command.Streams{In: strings.NewReader(""), Out: &out, Err: &errs})
+	if code != command.ExitOK || out.String() != "kept\n" || requests["settle"] != 2 {
 		t.Errorf("exit code %d, stdout %q, stderr %q, %d settle requests; want 0, the message and 2 requests", code, &out, &errs, requests["settle"])
 	}
 }
@@ -45,9 +46,9 @@ func TestInterruptedCommandIsReported(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var errs bytes.Buffer
-	code := run(ctx, []string{"queue", "ls"}, streams{in: strings.NewReader(""), out: io.Discard, err: &errs})
-	if want := "broker queue ls: interrupted\n"; code != exitError || errs.String() != want {
-		t.Errorf("exit code %d, stderr %q; want %d, %q", code, &errs, exitError, want)
+	code := run(ctx, []string{"queue", "ls"}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: &errs})
+	if want := "broker queue ls: interrupted\n"; code != command.ExitError || errs.String() != want {
+		t.Errorf("exit code %d, stderr %q; want %d, %q", code, &errs, command.ExitError, want)
 	}
 }
 
@@ -57,9 +58,9 @@ func TestReceiveTimeoutLimitsFailoverRetries(t *testing.T) {
 		fmt.Fprint(w, `{"error":{"code":"not_primary","message":"node is not primary"}}`)
 	}))
 	defer api.Close()
-	code := run(t.Context(), []string{"receive", "orders", "--timeout", "1ms", "--admin", api.URL}, streams{in: strings.NewReader(""), out: io.Discard, err: io.Discard})
-	if code != exitNotPrimary {
-		t.Errorf("receive exits with %d, want %d", code, exitNotPrimary)
+	code := run(t.Context(), []string{"receive", "orders", "--timeout", "1ms", "--admin", api.URL}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard})
+	if code != command.ExitNotPrimary {
+		t.Errorf("receive exits with %d, want %d", code, command.ExitNotPrimary)
 	}
 }
 
@@ -73,9 +74,9 @@ func TestExportFailsAfterSkippingDamagedMessages(t *testing.T) {
 	}))
 	defer api.Close()
 	var out, errs bytes.Buffer
-	code := run(t.Context(), []string{"queue", "export", "q", "--admin", api.URL}, streams{in: strings.NewReader(""), out: &out, err: &errs})
-	if code != exitError || !strings.Contains(out.String(), "kept") || !strings.Contains(errs.String(), "skipped 2 damaged") {
-		t.Errorf("exit code %d, stdout %q, stderr %q; want %d, the message and a warning", code, &out, &errs, exitError)
+	code := run(t.Context(), []string{"queue", "export", "q", "--admin", api.URL}, command.Streams{In: strings.NewReader(""), Out: &out, Err: &errs})
+	if code != command.ExitError || !strings.Contains(out.String(), "kept") || !strings.Contains(errs.String(), "skipped 2 damaged") {
+		t.Errorf("exit code %d, stdout %q, stderr %q; want %d, the message and a warning", code, &out, &errs, command.ExitError)
 	}
 }
 
@@ -91,8 +92,8 @@ func TestPubAtSendsTheRemainingTime(t *testing.T) {
 	due := time.Now().Add(48 * time.Hour).In(time.FixedZone("", 5*60*60))
 	args := []string{"pub", "q", "--lines", "--at", due.Format(time.RFC3339Nano), "--admin", api.URL}
 	var errs bytes.Buffer
-	code := run(t.Context(), args, streams{in: strings.NewReader("a\nb\n"), out: io.Discard, err: &errs})
-	if code != exitOK || len(req.Messages) != 2 {
+	code := run(t.Context(), args, command.Streams{In: strings.NewReader("a\nb\n"), Out: io.Discard, Err: &errs})
+	if code != command.ExitOK || len(req.Messages) != 2 {
 		t.Fatalf("exit code %d, stderr %q, request %+v; want 0 and two messages", code, &errs, req)
 	}
 	for _, m := range req.Messages {

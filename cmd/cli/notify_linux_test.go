@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 // notifySocket receives notifications in the way that systemd does.
@@ -63,7 +64,7 @@ func serveInBackground(t *testing.T, args ...string) (stop func()) {
 	code := 0
 	go func() {
 		args = append([]string{"serve", "--frontends", "sqs", "--set", "sqs.listen=:0", "--set", "admin.listen=:0"}, args...)
-		code = run(ctx, args, streams{strings.NewReader(""), io.Discard, w}, broker.Standard()...)
+		code = run(ctx, args, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: w}, broker.Standard()...)
 		_ = w.Close()
 	}()
 	t.Cleanup(func() {

@@ -12,6 +12,8 @@ import (
 	"unicode"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 // A STOMP client can put terminal escape sequences in a queue name. The CLI must make them harmless in tables and other
@@ -38,7 +40,7 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 	defer api.Close()
 	broker := func(args ...string) (out, problems string) {
 		var o, e bytes.Buffer
-		run(context.Background(), append(args, "--admin", api.URL), streams{strings.NewReader(""), &o, &e})
+		run(context.Background(), append(args, "--admin", api.URL), command.Streams{In: strings.NewReader(""), Out: &o, Err: &e})
 		return o.String(), e.String()
 	}
 	isControl := func(r rune) bool { return unicode.IsControl(r) && r != '\n' }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -60,7 +61,7 @@ func wantMatches(t *testing.T, text string, patterns ...string) {
 
 func helpText(t *testing.T, args string, extra ...plugins.Plugin) string {
 	var out strings.Builder
-	run(t.Context(), strings.Fields(args), streams{out: &out, err: io.Discard}, append(broker.Standard(), extra...)...)
+	run(t.Context(), strings.Fields(args), command.Streams{Out: &out, Err: io.Discard}, append(broker.Standard(), extra...)...)
 	return out.String()
 }
 
@@ -80,7 +81,7 @@ func TestHelpListsCommandsAndCommonFlags(t *testing.T) {
 	wantMatches(t, helpText(t, "--help"), `Examples:\n  broker `, `Server commands:\n  acl`, `Messaging commands:\n  bridge`, `--frontends`)
 	serveHelp := helpText(t, "serve --help")
 	wantMatches(t, serveHelp, `--mqtt-listen ADDR .*\(default :1883\)`)
-	for _, group := range serveFlags(newRootCommand(streams{}, broker.Standard())) {
+	for _, group := range serveFlags(newRootCommand(command.Streams{}, broker.Standard())) {
 		for _, f := range group.flags {
 			wantMatches(t, serveHelp, ` --`+f.name+` `)
 		}
@@ -91,7 +92,7 @@ func TestRootCommandStartsOnlySelectedFrontends(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "msg=ready", stop: stop}
 	args := strings.Fields("--memory --frontends sqs,acme --sqs-listen :0 --admin-listen :0 --acme-bind :0 --acme-port 0")
-	run(ctx, args, streams{err: out}, append(broker.Standard(), newAcme())...)
+	run(ctx, args, command.Streams{Err: out}, append(broker.Standard(), newAcme())...)
 	wantMatches(t, out.text.String(), `orders\n  ACME +\S+:\d+\n +\S+ \(acme_stats\)\n  Admin`, `acme=\S+ acme_stats=\S+ admin=\S+ sqs=\S+\n`)
 }
 
@@ -105,8 +106,8 @@ func TestInvalidPluginSettingsAreStartupErrors(t *testing.T) {
 		}{},
 	} {
 		var out strings.Builder
-		if code := run(t.Context(), []string{"version"}, streams{out: io.Discard, err: &out}, withConfig{newAcme(), settings}); code != exitUsage {
-			t.Errorf("exit code %d, want %d", code, exitUsage)
+		if code := run(t.Context(), []string{"version"}, command.Streams{Out: io.Discard, Err: &out}, withConfig{newAcme(), settings}); code != command.ExitUsage {
+			t.Errorf("exit code %d, want %d", code, command.ExitUsage)
 		}
 		wantMatches(t, out.String(), "acme", want)
 	}

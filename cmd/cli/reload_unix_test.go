@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 // On SIGHUP, the node applies a valid configuration file and logs an error for an invalid one. It keeps running in both
@@ -31,7 +32,7 @@ func TestSIGHUPReloadsConfiguration(t *testing.T) {
 	r, w := io.Pipe()
 	ended := make(chan int, 1)
 	go func() {
-		code := run(ctx, []string{"serve", "--memory", "--frontends", "sqs", "--config", file}, streams{strings.NewReader(""), io.Discard, w}, broker.Standard()...)
+		code := run(ctx, []string{"serve", "--memory", "--frontends", "sqs", "--config", file}, command.Streams{In: strings.NewReader(""), Out: io.Discard, Err: w}, broker.Standard()...)
 		_ = w.Close()
 		ended <- code
 	}()

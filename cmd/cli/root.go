@@ -9,23 +9,29 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/leasemq/broker/cmd/cli/internal/access"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/cmd/cli/internal/messaging"
+	"github.com/leasemq/broker/cmd/cli/internal/operate"
+	"github.com/leasemq/broker/cmd/cli/internal/serve"
+	"github.com/leasemq/broker/cmd/cli/internal/setup"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/plugins"
 )
 
 // newRootCommand builds the command tree. Running "broker" without a subcommand is the same as "broker serve".
-func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
-	settings := newSettingFlags(list)
+func newRootCommand(std command.Streams, list []plugins.Plugin) *cobra.Command {
+	settings := serve.NewSettingFlags(list)
 	b := thisBuild()
-	current := release{version: b.Version, revision: b.Revision}
-	root := newServeCommand(std, "broker", settings, current)
+	current := serve.Release{Version: b.Version, Revision: b.Revision}
+	root := serve.NewCommand(std, "broker", settings, current)
 	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
 	root.Long = "" // the description of "serve" would make the help too long
 	root.Example = `  broker --memory    # run a node without storing anything on disk; then, in another terminal:
   broker queue create orders && broker pub orders hello && broker receive orders`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
-	root.Args = onlyCommands
+	root.Args = command.OnlyCommands
 	root.Version = b.Version
 	root.SetHelpFunc(printHelp)
 	root.SetUsageFunc(printUsage)
@@ -37,21 +43,41 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
-		newServeCommand(std, "serve", settings, current), newConfigCommand(std, settings), newReloadCommand(std),
-		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings),
-		newBackupCommand(std), newRestoreCommand(std),
-		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std),
-		newClockCommand(std))
-	group("Messaging commands", newQueueCommand(std), newTopicCommand(std),
-		newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
-		newTaskCommand(std), newScheduleCommand(std), newSNSCommand(std), newConnectionCommand(std),
-		newSessionCommand(std), newBridgeCommand(std))
-	group(otherCommands, newHealthCommand(std, settings), newVersionCommand(std))
+	group("Server commands",
+		setup.NewInitCommand(std, list),
+		setup.NewCertCommand(std),
+		operate.NewStatusCommand(std),
+		serve.NewCommand(std, "serve", settings, current),
+		serve.NewConfigCommand(std, settings),
+		operate.NewReloadCommand(std),
+		access.NewUserCommand(std, settings),
+		access.NewACLCommand(std, list),
+		access.NewDefinitionsCommand(std, settings),
+		operate.NewBackupCommand(std),
+		operate.NewRestoreCommand(std),
+		operate.NewStoreCommand(std),
+		operate.NewClusterCommand(std, list),
+		operate.NewShardCommand(std),
+		operate.NewClockCommand(std),
+	)
+	group("Messaging commands",
+		messaging.NewQueueCommand(std),
+		messaging.NewTopicCommand(std),
+		access.NewPolicyCommand(std),
+		messaging.NewPubCommand(std),
+		messaging.NewReceiveCommand(std),
+		messaging.NewTaskCommand(std),
+		messaging.NewScheduleCommand(std),
+		messaging.NewSNSCommand(std),
+		messaging.NewConnectionCommand(std),
+		messaging.NewSessionCommand(std),
+		messaging.NewBridgeCommand(std),
+	)
+	group(otherCommands, serve.NewHealthCommand(std, settings), newVersionCommand(std))
 	root.SetCompletionCommandGroupID(otherCommands)
 	root.AddCommand(newConnectingTopic())
 	addAliases(root)
-	tightenFlags(root)
+	command.TightenFlags(root)
 	return root
 }
 
@@ -93,7 +119,7 @@ var unknownFlagPattern = regexp.MustCompile(`^unknown flag: --([^\s=]+)`)
 // suggestFlag adds the likely alternatives to cobra's unknown-flag error.
 func suggestFlag(cmd *cobra.Command, err error) error {
 	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 {
-		return onlyCommands(cmd, args) // the flag follows an unknown command
+		return command.OnlyCommands(cmd, args) // the flag follows an unknown command
 	}
 	found := unknownFlagPattern.FindStringSubmatch(err.Error())
 	if found == nil {

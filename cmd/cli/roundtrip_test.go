@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/configs"
 )
 
@@ -15,7 +16,7 @@ import (
 func succeed(t *testing.T, line string, more ...string) string {
 	t.Helper()
 	var out, problems strings.Builder
-	std := streams{strings.NewReader(""), &out, &problems}
+	std := command.Streams{In: strings.NewReader(""), Out: &out, Err: &problems}
 	if run(t.Context(), append(strings.Fields(line), more...), std, broker.Standard()...) != 0 {
 		t.Fatalf("broker %s %q: %s", line, more, &problems)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/cluster/router/routertest"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
@@ -31,10 +32,10 @@ func TestInterruptedDrainSaysWhetherItContinues(t *testing.T) {
 			}
 		}))
 		var stderr strings.Builder
-		code := run(ctx, []string{"shard", "drain", "1", "--admin", server.URL}, streams{nil, io.Discard, &stderr})
+		code := run(ctx, []string{"shard", "drain", "1", "--admin", server.URL}, command.Streams{In: nil, Out: io.Discard, Err: &stderr})
 		interrupt()
 		server.Close()
-		if code != exitError || !strings.Contains(stderr.String(), want) {
+		if code != command.ExitError || !strings.Contains(stderr.String(), want) {
 			t.Errorf("interrupted during %s: got exit code %d and %q, want %q", interruptedMethod, code, &stderr, want)
 		}
 	}
@@ -90,10 +91,10 @@ func TestShardCommandsRepeatRequestsThatTimeOut(t *testing.T) {
 	}{
 		{"add", "shard 1 is active", 0},
 		{"drain", "shard 1 is retired", 0},
-		{"add", "broker shard add: ", exitError}, // any other error ends the command
+		{"add", "broker shard add: ", command.ExitError}, // any other error ends the command
 	} {
 		var out strings.Builder
-		code := run(t.Context(), []string{"shard", step.command, "1", "--admin", ln.Addr().String()}, streams{out: &out, err: &out})
+		code := run(t.Context(), []string{"shard", step.command, "1", "--admin", ln.Addr().String()}, command.Streams{Out: &out, Err: &out})
 		if code != step.code || !strings.Contains(out.String(), step.want) {
 			t.Fatalf("shard %s: got exit code %d and output %q, want %d and %q", step.command, code, &out, step.code, step.want)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 func TestSTOMPReceiveAcknowledgesOnlyPrintedMessages(t *testing.T) {
@@ -24,19 +25,19 @@ func TestSTOMPReceiveAcknowledgesOnlyPrintedMessages(t *testing.T) {
 	expect := func(line string, out io.Writer, want int) {
 		t.Helper()
 		args := strings.Fields(line + " --admin stomp://" + n.Addr("stomp"))
-		if got := run(t.Context(), args, streams{strings.NewReader(bodies), out, t.Output()}); got != want {
+		if got := run(t.Context(), args, command.Streams{In: strings.NewReader(bodies), Out: out, Err: t.Output()}); got != want {
 			t.Fatalf("%s: exit code %d, want %d", line, got, want)
 		}
 	}
-	expect("pub /queue/q --lines", io.Discard, exitOK)
+	expect("pub /queue/q --lines", io.Discard, command.ExitOK)
 	_, broken := io.Pipe()
 	_ = broken.Close()
-	expect("receive q", broken, exitError)
-	expect("receive q --keep", broken, exitError)
+	expect("receive q", broken, command.ExitError)
+	expect("receive q --keep", broken, command.ExitError)
 	var out strings.Builder
-	expect("receive q --count 50 --timeout 10s --keep", &out, exitOK)
-	expect("receive q --count 50 --timeout 10s", &out, exitOK)
-	expect("receive q --all --timeout 1ms", &out, exitOK)
+	expect("receive q --count 50 --timeout 10s --keep", &out, command.ExitOK)
+	expect("receive q --count 50 --timeout 10s", &out, command.ExitOK)
+	expect("receive q --all --timeout 1ms", &out, command.ExitOK)
 	if out.String() != bodies+bodies {
 		t.Errorf("got %q, want each body twice", &out)
 	}
@@ -82,8 +83,8 @@ func fakeSTOMP(t *testing.T, resetAt ...string) string {
 
 func TestSTOMPPubFailsWithoutReceipt(t *testing.T) {
 	address := fakeSTOMP(t, frame.SEND)
-	if code := run(t.Context(), []string{"pub", "q", "x", "--admin", address}, streams{out: io.Discard, err: t.Output()}); code != exitCannotConnect {
-		t.Errorf("exit code %d, want %d", code, exitCannotConnect)
+	if code := run(t.Context(), []string{"pub", "q", "x", "--admin", address}, command.Streams{Out: io.Discard, Err: t.Output()}); code != command.ExitCannotConnect {
+		t.Errorf("exit code %d, want %d", code, command.ExitCannotConnect)
 	}
 }
 
@@ -91,15 +92,15 @@ func TestSTOMPReceiveReconnectsAndStopsOnInterrupt(t *testing.T) {
 	address := fakeSTOMP(t, frame.SUBSCRIBE, frame.COMMIT, frame.CONNECT)
 	ctx, stop := context.WithCancel(t.Context())
 	out := &stopAt{word: "m0", stop: stop}
-	code := run(ctx, []string{"receive", "q", "--all", "-o", "name", "--admin", address}, streams{out: out, err: t.Output()})
-	if code != exitOK || out.text.String() != "m2\nm0\n" {
+	code := run(ctx, []string{"receive", "q", "--all", "-o", "name", "--admin", address}, command.Streams{Out: out, Err: t.Output()})
+	if code != command.ExitOK || out.text.String() != "m2\nm0\n" {
 		t.Errorf("exit code %d, output %q; want 0 and a message from each subscription", code, &out.text)
 	}
 }
 
 func TestSTOMPReceiveReportsLostFinalAcknowledgement(t *testing.T) {
 	args := []string{"receive", "q", "--count", "1", "--admin", fakeSTOMP(t, frame.COMMIT)}
-	if code := run(t.Context(), args, streams{out: io.Discard, err: t.Output()}); code != exitCannotConnect {
-		t.Errorf("exit code %d, want %d", code, exitCannotConnect)
+	if code := run(t.Context(), args, command.Streams{Out: io.Discard, Err: t.Output()}); code != command.ExitCannotConnect {
+		t.Errorf("exit code %d, want %d", code, command.ExitCannotConnect)
 	}
 }

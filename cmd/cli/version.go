@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
 )
 
 // Release builds set these variables with linker flags.
@@ -56,14 +58,14 @@ func (b build) withDefaultVersion() build {
 	return b
 }
 
-func newVersionCommand(std streams) *cobra.Command {
+func newVersionCommand(std command.Streams) *cobra.Command {
 	cmd := &cobra.Command{Use: "version", Short: "Print version information", Args: cobra.NoArgs}
-	out := addOutput(cmd, std.out, "table")
-	cmd.RunE = action(func(*cobra.Command, []string) error {
+	out := command.AddOutput(cmd, std.Out, "table")
+	cmd.RunE = command.Action(func(*cobra.Command, []string) error {
 		b := thisBuild()
-		t := table{}
-		t.add("broker", b.Version, b.Go, b.Platform)
-		return out.show(b, t, b.Version)
+		t := command.Table{}
+		t.Add("broker", b.Version, b.Go, b.Platform)
+		return out.Show(b, t, b.Version)
 	})
 	return cmd
 }

@@ -119,8 +119,12 @@ func jsonFields(f *ast.File) (fields []string) {
 func TestJSONFields(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|pace|recovery))|cmd/cli|` +
 		`core/(access|inspect|repair|settings|internal/record)|frontends/(bridge|sns|sqs)|internal/definitions|node(/.+)?|plugins/jsonschema)$`)
+	commands := regexp.MustCompile(`^cmd/cli/internal/(command|setup|serve|demo|messaging|access|operate)$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
+		if commands.MatchString(folder) {
+			folder = "cmd/cli" // the output does not depend on which package holds a command
+		}
 		if folders.MatchString(folder) {
 			for _, field := range jsonFields(f) {
 				lines = append(lines, folder+" "+field)

@@ -10,7 +10,7 @@ import (
 
 // rawInputs lists the ways to get a file or standard input without package textfile.
 var rawInputs = []string{
-	"os.ReadFile", "os.Open", "fs.ReadFile", "os.Stdin", "std.in", "cmd.InOrStdin",
+	"os.ReadFile", "os.Open", "fs.ReadFile", "os.Stdin", "std.In", "cmd.InOrStdin",
 	"tls.LoadX509KeyPair", "jsonschema.FileLoader",
 }
 
@@ -25,9 +25,9 @@ var rawReaders = []string{
 	"node/internal/filewatch/...",
 	"node/offline/...",
 	"storage/...",
-	"cmd/cli/cluster_demo.go poll",
-	"cmd/cli/cluster_demo_child.go lastLines",
-	"cmd/cli/cluster_demo_setup.go demoPorts",
+	"cmd/cli/internal/demo/demo.go poll",
+	"cmd/cli/internal/demo/child.go lastLines",
+	"cmd/cli/internal/demo/setup.go demoPorts",
 	"node/addressbook.go read",
 	"node/admission.go openDir",
 	"node/declared.go openVersion",
@@ -38,12 +38,12 @@ var rawReaders = []string{
 
 	// These read bytes: the cluster secret, a backup, Mosquitto's database and a message body.
 	"cluster/internal/identity/identity.go ReadSecret",
-	"cmd/cli/restore.go restore",
+	"cmd/cli/internal/operate/restore.go restore",
 	"frontends/mqtt/import.go run",
-	"cmd/cli/message.go readBody",
+	"cmd/cli/internal/messaging/message.go readBody",
 
 	// These pass their input to package textfile, or do not read it.
-	"cmd/cli/export.go newQueueImportCommand",
+	"cmd/cli/internal/messaging/export.go newQueueImportCommand",
 	"cmd/cli/main.go Main",
 	"cmd/cli/main.go run",
 	"cmd/cli/internal/activemq/document.go readFile",
@@ -51,8 +51,8 @@ var rawReaders = []string{
 	"plugins/jsonschema/loader.go Load",
 
 	// These read from a terminal.
-	"cmd/cli/queue.go confirm",
-	"cmd/cli/user_file.go readPassword",
+	"cmd/cli/internal/command/confirm.go Confirm",
+	"cmd/cli/internal/access/user_file.go readPassword",
 }
 
 // checkTextInput requires that a user's text is read through package textfile, which handles its encoding.
@@ -70,7 +70,7 @@ func (in *inspector) checkTextInput(p string, f *ast.File) {
 			switch n := n.(type) {
 			case *ast.CallExpr:
 				called := types.ExprString(n.Fun)
-				return called != "isTerminal" && !strings.HasPrefix(called, "textfile.")
+				return called != "command.IsTerminal" && !strings.HasPrefix(called, "textfile.")
 			case *ast.SelectorExpr:
 				name := types.ExprString(n)
 				if slices.ContainsFunc(rawInputs, func(input string) bool { return strings.HasSuffix("."+name, "."+input) }) {

@@ -1,9 +1,0 @@
-//go:build unix && !linux
-
-package cli
-
-import "syscall"
-
-// childAttributes puts the child in its own process group. Ctrl-C then reaches only the parent, which controls the
-// shutdown order.
-func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -1,0 +1,101 @@
+package messaging
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+)
+
+// NewScheduleCommand returns the command "broker schedule".
+func NewScheduleCommand(std command.Streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "schedule",
+		Short:   "Send messages on a cron schedule",
+		Example: "  broker schedule add nightly --cron '30 2 * * *' --zone Europe/Berlin --queue jobs report",
+		Args:    command.OnlyCommands,
+		RunE:    command.Action(command.NeedSubcommand),
+	}
+	c := command.AddClient(cmd)
+	remove := &cobra.Command{Use: "rm NAME", Short: "Remove a schedule", Args: cobra.ExactArgs(1)}
+	remove.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		if err := command.Call(cmd.Context(), c, command.At(adminapi.DeleteSchedule, args[0]), nil, nil); err != nil {
+			return err
+		}
+		command.PrintEscaped(std.Err, "removed schedule %s\n", args[0])
+		return nil
+	})
+	cmd.AddCommand(newScheduleAddCommand(std, c), newScheduleListCommand(std, c), remove)
+	return cmd
+}
+
+func newScheduleListCommand(std command.Streams, c *command.Client) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List the schedules, including those of clients", Args: cobra.NoArgs}
+	out := command.AddOutput(cmd, std.Out, "table")
+	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
+		all, err := command.FetchList(cmd.Context(), c, adminapi.ListSchedules, new(command.ListFlags),
+			func(p *adminapi.ScheduleList) ([]adminapi.Schedule, string) { return p.Schedules, p.Next },
+			func(s adminapi.Schedule) string { return s.Name + " " + s.User })
+		if err != nil {
+			return err
+		}
+		t := command.Table{Header: []string{"NAME", "WHEN", "ZONE", "DESTINATION", "NEXT", "USER"}}
+		var names []string
+		for _, s := range all {
+			when := cmp.Or(s.Cron, "every "+time.Duration(s.Period).String())
+			to := "queue " + s.Queue
+			if s.Topic != "" {
+				to = "topic " + s.Topic
+			}
+			t.Add(s.Name, when, command.Dash(s.Zone), to, s.Next.Format(time.RFC3339), command.Dash(s.User))
+			names = append(names, s.Name)
+		}
+		return out.Show(all, t, names...)
+	})
+	return cmd
+}
+
+func newScheduleAddCommand(std command.Streams, c *command.Client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "add NAME [BODY|-]",
+		Short: "Create or replace a schedule",
+		Long:  "Needs --cron, and either --queue or --topic. Reads the body like 'broker pub'.",
+		Args:  cobra.RangeArgs(1, 2),
+	}
+	var message messageFlags
+	message.addTo(cmd)
+	var req adminapi.ScheduleRequest
+	f := cmd.Flags()
+	f.StringVar(&req.Cron, "cron", "", "cron `EXPRESSION`: minute, hour, day of the month, month and day of the week")
+	f.StringVar(&req.Zone, "zone", "", "time `ZONE`, such as Europe/Berlin (default: UTC)")
+	f.StringVar(&req.Queue, "queue", "", "send to this `QUEUE`")
+	f.StringVar(&req.Topic, "topic", "", "publish to this `TOPIC`")
+	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		switch {
+		case req.Cron == "":
+			return command.Failf(command.ExitUsage,
+				"--cron is required, such as --cron '30 2 * * *' for 02:30 every day")
+		case (req.Queue == "") == (req.Topic == ""):
+			return command.Failf(command.ExitUsage, "give either --queue or --topic")
+		}
+		if err := message.prepare(cmd); err != nil {
+			return err
+		}
+		body, err := readBody(std, args[1:])
+		if err != nil {
+			return err
+		}
+		req.Message = message.with(body)
+		if err := command.Call(cmd.Context(), c, command.At(adminapi.PutSchedule, args[0]), req, nil); err != nil {
+			return err
+		}
+		command.Warn(std.Err, match.TopicHint(req.Topic))
+		command.PrintEscaped(std.Err, "saved schedule %s\n", args[0])
+		return nil
+	})
+	return cmd
+}

@@ -1,8 +1,0 @@
-//go:build !linux
-
-package cli
-
-import "os"
-
-// awaitRead returns at once, because there is no portable way for a writer to learn whether a pipe has been read.
-func awaitRead(*os.File, <-chan struct{}) error { return nil }
