@@ -179,9 +179,10 @@ func TestFormat5ClusterIsRefusedAndLeftUntouched(t *testing.T) {
 			check(t, err)
 			equal(t, len(nodes) > 0, true)
 			for _, metadata := range nodes {
-				out := mustRefuse(t, "serve", "--data", filepath.Dir(metadata), "--node", "a", "--join", "127.0.0.1:1",
-					"--cluster-secret-file", secretFile(t, clusterSecret), "--frontends", "sqs",
-					"--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0")
+				out := mustRefuse(t, append([]string{
+					"serve", "--data", filepath.Dir(metadata), "--node", "a", "--join", "127.0.0.1:1",
+					"--cluster-secret-file", secretFile(t, clusterSecret),
+				}, anyPorts...)...)
 				contains(t, out, "'broker backup create'")
 				contains(t, out, "'broker restore")
 			}

@@ -13,6 +13,12 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
+// anyPorts keeps a node away from the default ports, which other tests use.
+var anyPorts = []string{
+	"--frontends=sqs", "--sqs-listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0",
+	"--cluster-listen=127.0.0.1:0", "--set=cluster.gossip_listen=127.0.0.1:0", "--cluster-relay-listen=127.0.0.1:0",
+}
+
 // hasJetStreamLog reports whether the nodes in dir kept their embedded log in NATS JetStream.
 func hasJetStreamLog(dir string) bool {
 	found, _ := filepath.Glob(filepath.Join(dir, "a0", "*", "jetstream")) // the pattern is valid
@@ -36,6 +42,7 @@ func verifyRefusal(t *testing.T, dir string) {
 			defer cancel()
 			serve := exec.CommandContext(ctx, os.Getenv(harness.BrokerVariable), "serve", "--data", data, "--node", node, role,
 				"--cluster-secret-file", secret, "--join", "127.0.0.1:1")
+			serve.Args = append(serve.Args, anyPorts...)
 			out, err := serve.CombinedOutput()
 			if serve.ProcessState.ExitCode() != 1 {
 				t.Errorf("the broker ended with %v, want exit status 1", err)
