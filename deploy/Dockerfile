@@ -3,7 +3,7 @@
 # For the Mosquitto replacement: docker build -f deploy/Dockerfile --target mosquitto -t leasemq-mosquitto .
 # docs/deploy/docker.md explains how to run the images.
 
-FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

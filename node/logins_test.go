@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"encoding/json/v2"
 	"errors"
 	"io"
 	"io/fs"
@@ -18,7 +19,6 @@ import (
 	"testing"
 
 	"github.com/coder/websocket"
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"

@@ -23,7 +23,7 @@ jobs:
     # The tests use Debian's packages. They need root to mount file systems and to create network namespaces.
     # Podman needs the host's cgroups, and overlay mounts need a /tmp that is not itself on an overlay.
     container:
-      image: docker.io/library/golang:1.26-bookworm
+      image: docker.io/library/golang:1.27-bookworm
       options: --privileged --init --cgroupns host --shm-size 1g
       volumes: ["/dev:/dev", /tmp]
     steps:
@@ -44,7 +44,7 @@ jobs:
     permissions:
       contents: read
     container:
-      image: docker.io/library/golang:1.26-bookworm
+      image: docker.io/library/golang:1.27-bookworm
       options: --privileged --init --cgroupns host --shm-size 1g
       volumes: ["/dev:/dev", /tmp]
     steps:

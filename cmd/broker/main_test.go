@@ -16,7 +16,7 @@ func TestNegativeSerialNumbersAreAllowedWithoutGoMod(t *testing.T) {
 		t.Fatal(err)
 	}
 	workspace := filepath.Join(t.TempDir(), "go.work")
-	if err := os.WriteFile(workspace, fmt.Appendf(nil, "go 1.26.0\nuse %q\n", root), 0o600); err != nil {
+	if err := os.WriteFile(workspace, fmt.Appendf(nil, "go 1.27.0\nuse %q\n", root), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	list := exec.Command("go", "list", "-f", "{{.DefaultGODEBUG}}")

@@ -2,13 +2,12 @@ package admin
 
 import (
 	"context"
+	"encoding/json/jsontext"
 	"errors"
 	"maps"
 	"math"
 	"net/http"
 	"slices"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"

@@ -2,14 +2,13 @@ package admin
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/queuesettings"

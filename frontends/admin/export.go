@@ -3,14 +3,13 @@ package admin
 import (
 	"bytes"
 	"cmp"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"

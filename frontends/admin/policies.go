@@ -2,12 +2,11 @@ package admin
 
 import (
 	"context"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"

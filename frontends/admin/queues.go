@@ -3,13 +3,12 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"math"
 	"net/http"
 	"strings"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"

@@ -4,14 +4,13 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"encoding/json/v2"
 	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
 	"sync"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"

@@ -2,14 +2,13 @@ package admin_test
 
 import (
 	"bufio"
+	"encoding/json/v2"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"

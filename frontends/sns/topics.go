@@ -3,14 +3,13 @@ package sns
 import (
 	"cmp"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"maps"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"

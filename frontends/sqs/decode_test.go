@@ -3,6 +3,8 @@ package sqs
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"encoding/xml"
 	"errors"
 	"fmt"
@@ -10,9 +12,6 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-
-	jsonv2 "github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )

@@ -4,10 +4,9 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
+	"encoding/json/v2"
 	"fmt"
 	"strings"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/internal/awswire"

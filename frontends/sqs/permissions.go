@@ -2,11 +2,10 @@ package sqs
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"slices"
 	"strings"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/internal/awswire"

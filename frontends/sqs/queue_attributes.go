@@ -1,14 +1,13 @@
 package sqs
 
 import (
+	"encoding/json/jsontext"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"

@@ -1,14 +1,13 @@
 package sqs
 
 import (
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"net"
 	"path"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/internal/textfile"
 )

@@ -3,13 +3,12 @@ package definitions
 import (
 	"cmp"
 	"context"
+	"encoding/json/v2"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/internal/wait"
 )

@@ -1,12 +1,11 @@
 package adminapi
 
 import (
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"

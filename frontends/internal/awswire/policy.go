@@ -1,13 +1,12 @@
 package awswire
 
 import (
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"fmt"
 	"path"
 	"slices"
 	"strings"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // TextNoDeny is the reason for refusing a policy whose [Restrictions] have a Deny.

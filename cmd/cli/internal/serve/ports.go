@@ -1,13 +1,12 @@
 package serve
 
 import (
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-
-	"github.com/go-json-experiment/json"
 )
 
 // WritePorts writes addrs as JSON atomically, so that readers never see a partial file.

@@ -1,6 +1,6 @@
 module example.com/handler
 
-go 1.26.6
+go 1.27.0
 
 require github.com/aws/aws-lambda-go v1.55.1
 

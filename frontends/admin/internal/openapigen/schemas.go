@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/json/jsontext"
 	"fmt"
 	"reflect"
 	"strings"
@@ -9,7 +10,6 @@ import (
 
 	"github.com/getkin/kin-openapi/openapi3"
 	"github.com/getkin/kin-openapi/openapi3gen"
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
