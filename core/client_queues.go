@@ -150,9 +150,34 @@ func (c *Client) Touch(ctx context.Context, name string) (Queue, error) {
 // client has no permission to see.
 func (c *Client) Queues(ctx context.Context, prefix, after string, max int) ([]string, error) {
 	if r := c.unchecked().router(onHomeShard); r != nil {
-		return r.Queues(ctx, c, prefix, after, max)
+		return c.queuesVia(ctx, r, prefix, after, max)
 	}
 	return c.engine.queueNames(ctx, c, prefix, after, max)
+}
+
+// queuesVia lists the queues that both the home shard and this shard let c see. Callers take a short list for the last
+// one, so it replaces the names that it omits with later ones.
+func (c *Client) queuesVia(ctx context.Context, r Router, prefix, after string, max int) ([]string, error) {
+	var names []string
+	for {
+		page, err := r.Queues(ctx, c, prefix, after, max)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range page {
+			if c.check(access.See, name) != nil {
+				continue
+			}
+			names = append(names, name)
+			if len(names) >= max {
+				return names, nil
+			}
+		}
+		if len(page) == 0 || len(page) < max {
+			return names, nil
+		}
+		after = page[len(page)-1]
+	}
 }
 
 // Stats loads a queue and returns its counters. The counters include operations that are not committed yet. To count

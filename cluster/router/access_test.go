@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -173,6 +174,17 @@ func TestCallingShardFiltersRetainedMessages(t *testing.T) {
 	}))
 	if topics != "b" {
 		t.Errorf("got the retained messages of %q, want only b", topics)
+	}
+}
+
+func TestCallingShardFiltersQueueNames(t *testing.T) {
+	f, c, _ := newStaleACLFixture(t, "queue read q")
+	for _, limit := range []int{1, 2, 10} { // with 1, the home shard's first page has only "other"
+		names, err := c.Queues(t.Context(), "", "", limit)
+		f.must(err)
+		if !slices.Equal(names, []string{"q"}) {
+			t.Errorf("with a limit of %d, got the queues %q, want only q", limit, names)
+		}
 	}
 }
 
