@@ -731,7 +731,7 @@ func (e *Engine) actAfter(u access.User, change *AccessChange) *Client {
 // A denial is an ErrForbidden that names the missing permission.
 type denial struct {
 	user     string
-	kind     string // "queue" or "topic"
+	kind     string // "queue", "topic" or "schedule"
 	verb     access.Verb
 	resource string
 	reserved bool // the name belongs to another plugin

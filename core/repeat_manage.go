@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/inspect"
 )
 
@@ -38,7 +39,8 @@ func CheckSchedule(s Schedule) error {
 // [Tx.AddSchedule] for the other errors. A replacement with the same cron expression and zone keeps a run that is due.
 func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (created bool, err error) {
 	if !c.principal.Broker {
-		return false, ErrForbidden
+		denied := &denial{user: c.principal.Name, kind: "schedule", verb: access.Manage, resource: s.Name}
+		return false, c.auditDenial(denied)
 	}
 	if err := CheckSchedule(s); err != nil {
 		return false, err

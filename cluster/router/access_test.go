@@ -118,6 +118,15 @@ func TestCallingShardAuthorizes(t *testing.T) {
 	}
 }
 
+func TestDeniedScheduleIsAudited(t *testing.T) {
+	f, c, log := newStaleACLFixture(t, "queue all q")
+	_, err := c.PutSchedule(t.Context(), core.Schedule{Name: "s", Queue: "q", Cron: "* * * * *"}, core.Message{})
+	f.wantError(err, core.ErrForbidden)
+	if n := log.Counts()[audit.Counter{Kind: audit.Denied}]; n != 1 {
+		t.Errorf("got %d denials in the audit log, want 1", n)
+	}
+}
+
 // callFunc is a core.TopicService that ignores the request.
 type callFunc func(*core.Client) error
 
