@@ -307,7 +307,8 @@ func (c *Client) authorize(v access.Verb, name string) (permit, error) {
 	return permit{c, name}, c.auditDenial(c.check(v, name))
 }
 
-// authorizeAttach checks that c may see the queue. Unlike a receive, it records no denial in the audit log.
+// authorizeAttach checks that c may see the queue. It records no denial in the audit log, because a subscriber also
+// receives or calls [Client.Authorize], and one refused subscription would have two entries.
 func (c *Client) authorizeAttach(name string) (permit, error) {
 	return permit{c, name}, c.check(access.See, name)
 }
