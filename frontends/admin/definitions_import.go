@@ -67,6 +67,9 @@ func (d definitionFiles) importFile(
 
 // plan validates the file, and returns the entries that it changes.
 func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, error) {
+	if len(bytes.TrimSpace(im.text)) == 0 {
+		return nil, fmt.Errorf("%w: the file is empty; use a file from 'broker definitions export'", errBadRequest)
+	}
 	err := im.text.decode(&im.file)
 	if err != nil && isRabbitMQExport(im.text) {
 		return nil, fmt.Errorf("%w: this file has RabbitMQ's definitions, which cannot be imported; "+

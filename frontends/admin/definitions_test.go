@@ -362,6 +362,12 @@ func TestHalfAnImportHasNoBindingWithoutItsRestrictions(t *testing.T) {
 	n.do(200, "GET definitions", "salaries", "queue deny payroll", `"eve"`)
 }
 
+func TestImportOfAnEmptyFileSaysSo(t *testing.T) {
+	n := startBroker(t)
+	n.do(400, "POST definitions", "the file is empty")
+	n.do(400, "POST definitions \n", "the file is empty")
+}
+
 func TestRefusedImportChangesNothing(t *testing.T) {
 	const denyAll = `"sqs_attributes":{"RedriveAllowPolicy":"{\"redrivePermission\":\"denyAll\"}"}`
 	deadLetter := func(source, target string) string {
