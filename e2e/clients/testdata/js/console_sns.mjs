@@ -90,7 +90,7 @@ async function checkSNS() {
   await field("Queue or URL").fill("large");
   await field("Filter policy").fill("{");
   await press("Subscribe");
-  await dialog.getByRole("alert").getByText("filter_policy").waitFor();
+  await dialog.getByRole("alert").getByText("Filter policy:").waitFor();
   await field("Filter policy").fill('{"total": [{"numeric": [">=", 100]}]}');
   await accessible("the subscription dialog");
   await finish("Subscribe", "Subscribed large to orders.fifo.");

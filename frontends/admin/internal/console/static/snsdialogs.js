@@ -1,6 +1,6 @@
 // Dialogs that create, edit and remove SNS topics and subscriptions.
 
-import { path, saveIf } from './api.js';
+import { APIError, path, saveIf } from './api.js';
 import { el } from './dom.js';
 import { choice, field, text } from './components.js';
 import { dialog, navigate, withWarning } from './dialog.js';
@@ -93,8 +93,16 @@ export function subscriptionDialog(topic, sub, refresh) {
       field('Dead-letter queue', dead, 'Gets the messages that cannot be delivered, which are otherwise discarded.'),
     ],
     command: () => endpoint.value && cli('sns subscribe', [topic, endpoint.value], flags()),
-    run: sub.id ? save : add,
+    run: () => (sub.id ? save() : add()).catch(throwWithLabel),
   });
+}
+
+// throwWithLabel throws an error of the API, which names a field by its key, with the field's label instead.
+function throwWithLabel(err) {
+  if (err instanceof APIError) {
+    err.message = err.message.replace(/^filter_policy:/, 'Filter policy:').replace(/^dead_letter_queue:/, 'Dead-letter queue:');
+  }
+  throw err;
 }
 
 export function unsubscribeDialog(topic, { id, version, protocol, endpoint, backlog = 0 }, refresh) {
