@@ -263,5 +263,5 @@ func describeFlags(cmd *cobra.Command, owners map[string]string) (usage, notes s
 				owner, anchor(owner), strings.Join(shared, ", "))
 		}
 	}
-	return usage + "\n" + own.FlagUsagesWrapped(helpWidth), notes
+	return usage + "\n" + flagUsages(own), notes
 }

@@ -15,6 +15,19 @@ import (
 // helpWidth is the column at which flag descriptions wrap.
 const helpWidth = 100
 
+// flagUsages describes flags as pflag does, but without "[=true|false]" after each Boolean one.
+func flagUsages(flags *pflag.FlagSet) string {
+	shown := &pflag.FlagSet{SortFlags: flags.SortFlags}
+	flags.VisitAll(func(f *pflag.Flag) {
+		plain := *f
+		if f.Value.Type() == "bool" {
+			plain.Value = struct{ pflag.Value }{f.Value} // hides the method IsBoolFlag
+		}
+		shown.AddFlag(&plain)
+	})
+	return shown.FlagUsagesWrapped(helpWidth)
+}
+
 // newConnectingTopic returns the help topic for the connection flags.
 func newConnectingTopic() *cobra.Command {
 	example := new(cobra.Command)
@@ -22,7 +35,7 @@ func newConnectingTopic() *cobra.Command {
 	return &cobra.Command{
 		Use:   "connecting",
 		Short: "Every command that connects to a running broker accepts these flags",
-		Long: example.PersistentFlags().FlagUsagesWrapped(helpWidth) + "\n" +
+		Long: flagUsages(example.PersistentFlags()) + "\n" +
 			command.PasswordVariable + " and " + command.TokenVariable + " can hold the secret itself.\n" +
 			"After 'broker init DIR', run '. DIR/admin.env' to set the variables.",
 	}
@@ -118,7 +131,7 @@ func flagHelp(cmd *cobra.Command) string {
 	var b strings.Builder
 	for _, title := range titles {
 		if groups[title].HasAvailableFlags() {
-			fmt.Fprintf(&b, "\n%s:\n%s", title, groups[title].FlagUsagesWrapped(helpWidth))
+			fmt.Fprintf(&b, "\n%s:\n%s", title, flagUsages(groups[title]))
 		}
 	}
 	if connects {
