@@ -236,6 +236,7 @@ func (r *rawRun) step(s string) {
 		}
 		r.hangUp() // reconnect afterward, because the server may close an idle connection during the sleep
 		time.Sleep(span)
+		synctest.Wait() // for the timers that end at the same instant
 		return
 	}
 	r.dial()

@@ -145,6 +145,7 @@ func (w *fixture) run(t *testing.T, d *datadriven.TestData) string {
 			w.conn = nil
 		}
 		time.Sleep(span) // fake time
+		synctest.Wait()  // for the timers that end at the same instant
 		return ""
 	case "start":
 		name := d.CmdArgs[0].Key
