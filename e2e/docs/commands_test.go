@@ -123,7 +123,7 @@ func pageScript(t *testing.T, page string) (script string) {
 	const venv = root + "/.cache/venv/bin/"
 	for _, client := range []struct{ usage, command, variable, path string }{
 		{"aws --", "aws", "LEASEMQ_AWS", venv + "aws"},
-		{"import boto3", "python3", "LEASEMQ_PYTHON_NEW", venv + "python"},
+		{"boto3.", "python3", "LEASEMQ_PYTHON_NEW", venv + "python"},
 		{"-m stomp", "python3", "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3"},
 		{"stomp.Connection", "python3", "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3"},
 		{"mosquitto_sub", "mosquitto_sub", "LEASEMQ_MOSQUITTO_SUB", "mosquitto_sub"},
