@@ -73,4 +73,4 @@ func CollectBodies(e *Engine) { e.reaper.CollectBodies() }
 func MaxIdleMeters(bindingBytes int64) int { return maxIdleMeters(bindingBytes) }
 
 // SetReplayWindow sets how many entries a replay sorts at a time.
-func SetReplayWindow(e *Engine, n int) { e.replayWindow = n }
+func SetReplayWindow(o *Options, n int) { o.replayWindow = n }

@@ -297,8 +297,8 @@ func TestReplayCopiesAcknowledgedMessages(t *testing.T) {
 // The consumer deletes each batch in random order, and one message of it only after further batches.
 func TestReplayKeepsFIFOGroupsInOrderThroughCrashes(t *testing.T) {
 	const messages = 3000
-	withHistory(t, settings.QueueConfig{Kind: settings.KindFIFO}, nil, func(n historyNode) {
-		n.opened = func(e *core.Engine) { core.SetReplayWindow(e, 100) }
+	smallWindow := func(o *core.Options) { core.SetReplayWindow(o, 100) }
+	withHistory(t, settings.QueueConfig{Kind: settings.KindFIFO}, smallWindow, func(n historyNode) {
 		rng := rand.New(rand.NewPCG(1, 2))
 		var sent []core.Message
 		for i := range messages {

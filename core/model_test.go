@@ -149,12 +149,12 @@ func newModelRun(t *rapid.T, p profile) *modelRun {
 		t: t, fs: vfs.NewMem(),
 		tune: func(o *core.Options) {
 			core.SetSegmentBytes(o, 3000)
+			core.SetReplayWindow(o, 2)
 			if p.tune != nil {
 				p.tune(o)
 			}
 		},
 		opened: func(e *core.Engine) {
-			core.SetReplayWindow(e, 2)
 			if p.pagedGroups {
 				core.SetMaxLanes(e, 1)
 			}
