@@ -114,7 +114,8 @@ class StompWorker extends Worker {
 
 class MQTTWorker extends Worker {
   open() {
-    const client = mqtt.connect(`mqtt://${this.address}`, { clientId: this.name, clean: false }); // reconnects by itself
+    // The client reconnects by itself. With "resubscribe", it would skip the topics that it has subscribed to before.
+    const client = mqtt.connect(`mqtt://${this.address}`, { clientId: this.name, clean: false, resubscribe: false });
     client.handleMessage = async (packet, done) => {
       // A client that is closing cannot publish a reply. With an error, the job remains unacknowledged.
       if (client.disconnecting) return done(new Error("closing"));
@@ -124,9 +125,8 @@ class MQTTWorker extends Worker {
       done();
     };
     client.on("connect", () => {
-      // Without "resubscribe", the library skips the topics that it has subscribed to before.
       const topics = Object.fromEntries(this.queues.map((topic) => [topic, { qos: 1 }]));
-      client.subscribe({ ...topics, resubscribe: true }, (error) => error || this.report("connected"));
+      client.subscribe(topics, (error) => error || this.report("connected"));
     });
     const lost = (error) => client.disconnecting || this.report("disconnected", error?.message);
     client.on("error", lost);
