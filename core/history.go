@@ -137,6 +137,16 @@ func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*co
 // bodies that no other queue has are shared ones.
 func (q *queue) erasesBodies() bool { return q.historyOf != "" || q.history.Load() != nil }
 
+// endIncarnationLocked calls commit.Journal.EndIncarnation for a purge or deletion, and erases the bodies if necessary.
+func (q *queue) endIncarnationLocked(batch *commit.Batch) commit.ReapTask {
+	if q.historyOf != "" {
+		q.engine.bodies.EraseSince(batch, Seq(q.id)) // the bodies of entries that have aged out
+	}
+	task := q.journal.EndIncarnation(batch)
+	task.Erase = q.erasesBodies()
+	return task
+}
+
 // deleteDamagedHistory deletes the history of the named queue if it cannot be loaded. The caller holds no lock.
 func (e *Engine) deleteDamagedHistory(source string) error {
 	if !e.histories.has(source) {

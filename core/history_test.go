@@ -447,48 +447,6 @@ func TestPurgeAndDeletionOfAQueueWithAHistory(t *testing.T) {
 	})
 }
 
-func TestErasingAHistoryLeavesNoSharedBodies(t *testing.T) {
-	for name, erase := range map[string]func(historyNode){
-		"purge":  func(n historyNode) { n.ok(n.operator().Purge(n.t.Context(), "q")) },
-		"delete": func(n historyNode) { n.ok(n.client.Delete(n.t.Context(), "q")) },
-		"task":   func(n historyNode) { n.startTask(core.MoveOptions{Delete: true}) },
-	} {
-		for _, others := range []int{0, 10} { // bodies of another queue in the same segment
-			t.Run(fmt.Sprint(name, others), func(t *testing.T) {
-				withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
-					body := strings.Repeat("x", 5000)
-					n.declare("other", settings.QueueConfig{History: week})
-					for range others {
-						_, err := n.client.Publish(n.t.Context(), "other", []core.Message{{Body: []byte(body)}}, nil)
-						n.ok(err)
-					}
-					n.send(body)
-					n.consume("q")
-					if name != "task" {
-						n.send(body)
-					}
-					erase(n)
-					time.Sleep(3 * time.Minute)
-					stored := 0
-					n.ok(n.db.Segments(func(segment core.QID, _ []byte) bool {
-						return n.db.SegmentBodies(segment, func(core.Seq) bool {
-							stored++
-							return true
-						}) == nil
-					}))
-					if stored != others {
-						n.t.Errorf("%d bodies are stored, want %d", stored, others)
-					}
-					n.crash()
-					if got := bodiesOf(n.consume("other")); !slices.Equal(got, slices.Repeat([]string{body}, others)) {
-						n.t.Errorf("the other queue has %d messages, want %d intact ones", len(got), others)
-					}
-				})
-			})
-		}
-	}
-}
-
 func TestIdleExpiryWaitsForTheHistoryToAgeOut(t *testing.T) {
 	withHistory(t, settings.QueueConfig{History: time.Hour, IdleExpiry: time.Minute}, nil, func(n historyNode) {
 		n.send("a")

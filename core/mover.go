@@ -510,7 +510,7 @@ func (r *mover) stageExpiredLocked(q *queue, picks []movePick, keepExpired bool)
 func (r *mover) removeLocked(batch *commit.Batch, q *queue, le *lanes.Lease, c *movePick) {
 	e := r.engine
 	if r.Delete && q.erasesBodies() {
-		e.bodies.Erase(le.Segment)
+		e.bodies.Erase(batch, le.Segment)
 	}
 	q.journal.PutDrop(batch, le)
 	switch {

@@ -3,6 +3,7 @@ package commit
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -113,6 +114,8 @@ type BodyStore struct {
 	dead     int // number of segments that are marked dead and await removal
 	maxBytes int // size at which a segment closes
 	marked   int // bodies that the current bodyCollection has marked
+
+	eraseFrom change.QID // the value of record.EraseFrom, or 0
 }
 
 // NewBodyStore returns the store for the bodies that seq commits. Call it once, before Sequencer.Run. A segment closes
@@ -136,8 +139,9 @@ type bodySegment struct {
 
 	kept        int           // references that the current operation removes without leaving a body unused
 	released    bool          // a reference has been removed since the last bodyCollection
+	garbage     bool          // the segment may hold unused bodies
 	collectable bool          // the next bodyCollection includes the segment
-	erase       bool          // see BodyStore.Erase
+	erase       eraseState    // see BodyStore.Erase
 	collected   bool          // a body without references may have been deleted
 	marks       *segmentMarks // nil unless the segment is being collected
 
@@ -155,11 +159,7 @@ type segmentDelta struct {
 func (t *BodyStore) add(batch *Batch, value []byte) (change.QID, change.Seq) {
 	s := batch.TakeSeq()
 	if e := t.open; e != nil && (e.bytes >= t.maxBytes || e.bytes+len(value) > maxSegmentBytes+largeSharedBodyBytes) {
-		t.open = nil
-		// The segment is full and takes no more bodies. If all its messages are already deleted, it can be removed now.
-		// However, markDead checks only the segments that a batch lists. Add 0 to the reference count to get this
-		// segment listed.
-		batch.touchSegment(e, 0)
+		t.closeSegment(batch)
 	}
 	if t.open == nil {
 		t.open = &bodySegment{id: change.QID(s)}
@@ -169,6 +169,14 @@ func (t *BodyStore) add(batch *Batch, value []byte) (change.QID, change.Seq) {
 	t.resize(t.open, t.open.bytes+len(value))
 	batch.Put(change.Edit{Kind: change.EditPutBody, Ref: change.Ref{QID: t.open.id, Seq: s}, Value: value})
 	return t.open.id, s
+}
+
+// closeSegment closes the open segment.
+func (t *BodyStore) closeSegment(batch *Batch) {
+	// If all its messages are already deleted, the segment can be removed now. However, markDead checks only the segments
+	// that a batch lists. Add 0 to the reference count to get this segment listed.
+	batch.touchSegment(t.open, 0)
+	t.open = nil
 }
 
 // Bytes returns the size of all shared bodies, which is partly an estimate. It needs no lock.
@@ -198,19 +206,6 @@ func (t *BodyStore) keep(ref *message.BodyRef) {
 	}
 }
 
-// Erase makes the next bodyCollection delete the segment's unused bodies, however little space that frees. It closes the
-// segment. The caller has begun a batch, and then removes a reference to the segment. A restart forgets the request.
-func (t *BodyStore) Erase(id change.QID) {
-	seg := t.byID[id]
-	if seg == nil {
-		return
-	}
-	seg.erase = true
-	if seg == t.open {
-		t.open = nil
-	}
-}
-
 // addRefs adds n to a segment's reference count. If the segment is missing or the count would become negative, the data
 // is corrupt. addRefs then logs an error and changes nothing.
 func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
@@ -223,6 +218,7 @@ func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
 		seg.kept--
 	} else if n < 0 {
 		seg.released = true
+		seg.garbage = true
 	}
 	if n > 0 && seg.marks != nil {
 		seg.marks.added = true
@@ -274,15 +270,25 @@ func (t *BodyStore) markDead(batch *Batch) {
 }
 
 // Load reads the stored segments and their reference counts. New bodies are never added to these segments.
-func (t *BodyStore) Load(store change.Bodies) error {
+func (t *BodyStore) Load(store change.Store) error {
+	from, err := record.ReadSeq(store, record.EraseFrom)
+	if errors.Is(err, change.ErrCorrupt) {
+		from = 1 // erasing more than was asked for costs only time
+	} else if err != nil {
+		return err
+	}
+	t.eraseFrom = change.QID(from)
 	var bad error
-	err := store.Segments(func(id change.QID, value []byte) bool {
+	err = store.Segments(func(id change.QID, value []byte) bool {
 		var live int64
 		if live, bad = record.DecodeSegment(value); bad != nil {
 			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
-		seg := &bodySegment{id: id, live: live, dead: live == 0, collectable: true}
+		seg := &bodySegment{id: id, live: live, dead: live == 0, garbage: true, collectable: true}
+		if t.eraseFrom != 0 && id >= t.eraseFrom {
+			seg.erase = eraseDue
+		}
 		t.resize(seg, maxSegmentBytes)
 		t.byID[id] = seg
 		t.order = append(t.order, seg)

@@ -43,10 +43,10 @@ type bodyCollection struct {
 // CollectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
 func (rp *Reaper) CollectBodies() {
 	c := bodyCollection{Reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
+	defer rp.bodies.endMarking(c.segments)
 	if len(c.segments) == 0 {
 		return
 	}
-	defer rp.bodies.endMarking(c.segments)
 	defer crash.Guard()
 	rp.seq.Flush() // every earlier reference is now in the store
 	err := record.WalkQueues(rp.store, c.markQueue)
@@ -141,6 +141,7 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 	}
 	c.bodies.resize(seg, seg.marks.bytes)
 	seg.collected = true
+	seg.garbage = seg.released
 	seg.marks = nil
 	return nil
 }
@@ -159,7 +160,10 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 	defer t.seq.mu.Unlock()
 	bytes := 0
 	for _, seg := range t.order {
-		wanted := seg.collectable || seg.erase
+		if seg.erase == eraseBlocked && seg.released {
+			seg.erase = eraseDue
+		}
+		wanted := seg.collectable || seg.erase == eraseDue
 		if wanted && seg.live > 0 && seg != t.open {
 			chosen = append(chosen, seg)
 			bytes = bytes + seg.bytes
@@ -167,25 +171,32 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 		seg.collectable = seg.collectable || seg.released
 	}
 	if bytes < minCollectSegments*t.maxBytes {
-		chosen = slices.DeleteFunc(chosen, func(seg *bodySegment) bool { return !seg.erase })
+		chosen = slices.DeleteFunc(chosen, func(seg *bodySegment) bool { return seg.erase != eraseDue })
 	}
 	t.marked = 0
 	for _, seg := range chosen {
 		seg.released = false
 		seg.collectable = false
-		seg.marks = &segmentMarks{bodies: make(map[change.Seq]struct{}), erase: seg.erase}
-		seg.erase = false
+		seg.marks = &segmentMarks{bodies: make(map[change.Seq]struct{}), erase: seg.erase != eraseNone}
+		seg.erase = eraseNone
 	}
 	return chosen
 }
 
-// endMarking frees the marks that a collection has left.
+// endMarking frees the marks that a collection has left, and stores what remains to be erased.
 func (t *BodyStore) endMarking(chosen []*bodySegment) {
-	t.seq.mu.Lock()
-	defer t.seq.mu.Unlock()
+	batch, err := t.seq.Begin()
+	if err != nil {
+		return // the engine has stopped
+	}
+	defer t.seq.End()
 	for _, seg := range chosen {
+		if seg.marks != nil && seg.marks.erase && seg.erase == eraseNone {
+			seg.erase = eraseBlocked
+		}
 		seg.marks = nil
 	}
+	t.advanceEraseFrom(batch)
 }
 
 // mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three
@@ -208,6 +219,8 @@ func (t *BodyStore) mark(ref *message.BodyRef) {
 		t.marked -= len(m.bodies)
 		seg.marks = nil
 		seg.collectable = !dense
-		seg.erase = seg.erase || m.erase
+		if m.erase {
+			seg.erase = eraseDue
+		}
 	}
 }

@@ -67,11 +67,11 @@ func NewReaper(store change.Store, bodies *BodyStore) *Reaper {
 //
 // Deleting a message with a shared body must also decrement the body's reference count. A stored deletion task does not
 // say whether its queue had such messages. So if the node stores any shared body, every resumed task checks its queue's
-// messages for shared bodies.
+// messages for shared bodies. Nor does it say whether they are to be erased, so they are.
 func (rp *Reaper) Start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q change.QID) bool {
-		rp.pending = append(rp.pending, ReapTask{qid: q, shared: shared})
+		rp.pending = append(rp.pending, ReapTask{Erase: true, qid: q, shared: shared})
 		return true
 	})
 	if err != nil {
@@ -272,7 +272,7 @@ func (rp *Reaper) reapSharedPage(task *ReapTask) error {
 	for i := range page {
 		batch.Put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
 		if task.Erase {
-			rp.bodies.Erase(page[i].segment)
+			rp.bodies.Erase(batch, page[i].segment)
 		}
 		rp.bodies.addRefs(batch, page[i].segment, -1)
 	}

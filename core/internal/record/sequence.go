@@ -16,6 +16,8 @@ const (
 	SeqLimit = "sequence-limit"
 	// UncleanBelow is the first sequence number assigned after the latest crash.
 	UncleanBelow = "unclean-below"
+	// EraseFrom is the ID of the oldest segment that may still hold a shared body which someone has erased.
+	EraseFrom = "erase-from"
 )
 
 const seqVersion = 1

@@ -1,0 +1,71 @@
+package commit
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/record"
+)
+
+// eraseState says whether a segment must lose its unused bodies, however little space that frees. The store keeps only the
+// oldest such segment, in record.EraseFrom. After a restart, all segments from that one on are due.
+type eraseState uint8
+
+const (
+	eraseNone    eraseState = iota
+	eraseDue                // the next bodyCollection includes the segment
+	eraseBlocked            // a bodyCollection could not account for every reference, so the next waits until one is removed
+)
+
+// Erase makes a bodyCollection delete the segment's unused bodies, even if the broker restarts first. It closes the segment.
+// Call it in the batch that removes a reference to the segment.
+func (t *BodyStore) Erase(batch *Batch, id change.QID) {
+	seg := t.byID[id]
+	if seg == nil {
+		return
+	}
+	seg.erase = eraseDue
+	if seg == t.open {
+		t.closeSegment(batch)
+	}
+	if t.eraseFrom == 0 || id < t.eraseFrom {
+		t.putEraseFrom(batch, id)
+	}
+}
+
+// EraseSince calls Erase for the segments that may hold an unused body which was stored after the given sequence number.
+func (t *BodyStore) EraseSince(batch *Batch, since change.Seq) {
+	next, _ := slices.BinarySearchFunc(t.order, change.QID(since), func(seg *bodySegment, id change.QID) int {
+		return cmp.Compare(seg.id, id)
+	})
+	for _, seg := range t.order[max(next-1, 0):] { // the previous segment may have been open at that time
+		if seg.garbage && !seg.dead {
+			t.Erase(batch, seg.id)
+		}
+	}
+}
+
+// advanceEraseFrom moves record.EraseFrom past the segments that need no more erasing. The Reaper removes those that have no
+// references, also after a restart.
+func (t *BodyStore) advanceEraseFrom(batch *Batch) {
+	var from change.QID
+	for _, seg := range t.order {
+		if seg.erase != eraseNone && seg.live > 0 {
+			from = seg.id
+			break
+		}
+	}
+	if from != t.eraseFrom {
+		t.putEraseFrom(batch, from)
+	}
+}
+
+func (t *BodyStore) putEraseFrom(batch *Batch, from change.QID) {
+	t.eraseFrom = from
+	if from == 0 {
+		batch.Put(change.Edit{Kind: change.EditDropRecord, Key: []byte(record.EraseFrom)})
+	} else {
+		batch.Put(record.PutSeq(record.EraseFrom, change.Seq(from)))
+	}
+}
