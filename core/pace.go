@@ -3,7 +3,7 @@ package core
 import (
 	"time"
 
-	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/internal/record"
 )
 
 const (
@@ -39,9 +39,13 @@ func (p *pace) count(now int64) {
 	}
 }
 
-// setPaceLocked applies the delivery rate of cfg. A changed rate counts from the latest delivery.
-func (q *queue) setPaceLocked(cfg *settings.QueueConfig) {
-	switch interval := cfg.DeliveryInterval(); {
+// setPaceLocked applies the delivery rate of rec. A changed rate counts from the latest delivery.
+func (q *queue) setPaceLocked(rec *record.Queue) {
+	interval := rec.Config.DeliveryInterval()
+	if p := rec.Placement; p != nil { // the queue has had stranded messages, and its partitions must not exceed the rate together
+		interval *= time.Duration(len(p.Partitions))
+	}
+	switch {
 	case q.pace == nil:
 		if interval > 0 {
 			q.pace = &pace{interval: interval}

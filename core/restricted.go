@@ -9,6 +9,9 @@ import (
 )
 
 // Some queues cannot have a history or a delivery rate. They refuse such a setting of their own, and skip that of a policy.
+//
+// A queue that has such a setting can still gain a partition, because dead letters are never refused; see Router.Stranded. Its
+// partitions then share the rate, and the history covers the home shard.
 
 // restrictedSettings returns the keys of those settings that are in use in cfg.
 func restrictedSettings(cfg *settings.QueueConfig) (keys []string) {
@@ -76,9 +79,12 @@ func (e *Engine) skipRestricted(rec *record.Queue) {
 // skippedSettings returns inspect.Facts.SkippedSettings.
 func (e *Engine) skippedSettings(rec *record.Queue) (sentences []string) {
 	rec = rec.WithoutPolicies()
+	if e.shard != HomeShard {
+		sentences = strandedSettings(rec.Config, e.shard)
+	}
 	p := e.resolver.current()
 	if p == nil || e.resolver.exempt(rec.Name) {
-		return nil
+		return sentences
 	}
 	cfg := *rec.Config
 	p.Apply(e.resolver.targetWithFilters(rec), &cfg)
@@ -87,6 +93,19 @@ func (e *Engine) skippedSettings(rec *record.Queue) (sentences []string) {
 		if err := e.checkRestricted(rec, key); err != nil && policy != "" {
 			sentences = append(sentences, fmt.Sprintf("The %s of the policy %q does not apply: %v.", key, policy, err))
 		}
+	}
+	return sentences
+}
+
+// strandedSettings describes how a queue's own settings apply to a partition that it has gained on the given shard.
+func strandedSettings(cfg *settings.QueueConfig, shard int) (sentences []string) {
+	if cfg.History != 0 {
+		sentences = append(sentences, fmt.Sprintf("The history has no entries for the messages that arrived on shard %d, "+
+			"such as dead letters. To record them all, keep their source queues on shard 0.", shard))
+	}
+	if cfg.DeliveryRate != "" {
+		sentences = append(sentences, fmt.Sprintf("Messages such as dead letters have arrived on shard %d, "+
+			"so each partition delivers an equal share of the delivery_rate.", shard))
 	}
 	return sentences
 }

@@ -84,7 +84,7 @@ type Facts struct {
 	Full    bool   // the queue has no room for a message of its average size
 	Refusal string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
 
-	SkippedSettings []string // a sentence for each setting of a policy that the queue cannot have
+	SkippedSettings []string // a sentence for each setting that the queue cannot have, or only in part
 }
 
 // Holder describes the messages in flight of one receiver.

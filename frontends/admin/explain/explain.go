@@ -528,7 +528,7 @@ func (x *explainer) conclude() {
 	})
 }
 
-// skippedSettings names the settings of policies that the queue cannot have.
+// skippedSettings names the settings that the queue cannot have, or only in part.
 func (x *explainer) skippedSettings(s *Shard) {
 	for _, text := range s.SkippedSettings {
 		x.add("setting_skipped", "", "", "%s", text)
