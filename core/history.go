@@ -133,17 +133,16 @@ func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*co
 	})
 }
 
-// erasesBodies reports whether a purge or deletion in q must leave no unused shared body behind. Because of a history, even the
-// bodies that no other queue has are shared ones.
-func (q *queue) erasesBodies() bool { return q.historyOf != "" || q.history.Load() != nil }
-
-// endIncarnationLocked calls commit.Journal.EndIncarnation for a purge or deletion, and erases the bodies if necessary.
-func (q *queue) endIncarnationLocked(batch *commit.Batch) commit.ReapTask {
-	if q.historyOf != "" {
+// endIncarnationLocked calls commit.Journal.EndIncarnation for a purge or deletion by c, and requests that the unused shared
+// bodies be erased. Because of a history, even a body that no other queue has is a shared one, and it remains so in a
+// dead-letter queue. Clients purge and delete ordinary queues too often for a collection each time.
+func (q *queue) endIncarnationLocked(batch *commit.Batch, c *Client) commit.ReapTask {
+	isHistory := q.historyOf != ""
+	if isHistory {
 		q.engine.bodies.EraseSince(batch, Seq(q.id)) // the bodies of entries that have aged out
 	}
 	task := q.journal.EndIncarnation(batch)
-	task.Erase = q.erasesBodies()
+	task.Erase = c.principal.Operator || isHistory || q.history.Load() != nil
 	return task
 }
 
@@ -155,15 +154,16 @@ func (e *Engine) deleteDamagedHistory(source string) error {
 	if _, err := e.queueRecord(historyName(source)); !errors.Is(err, ErrCorrupt) {
 		return nil
 	}
-	if _, err := e.deleteUnreadable(e.broker, historyName(source), func(*queue) bool { return true }); err != nil {
+	done, err := e.deleteUnreadable(e.broker, historyName(source), func(*queue) bool { return true })
+	if err != nil {
 		return err
 	}
 	if q := e.queues.get(source); q != nil {
 		q.mu.Lock()
-		defer q.mu.Unlock()
 		q.history.Store(nil)
+		q.mu.Unlock()
 	}
-	return nil
+	return done.Wait()
 }
 
 // authorizeHistory checks that c may use the history of the named queue, and that there is one.

@@ -1,9 +1,11 @@
 package core_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -105,4 +107,59 @@ func TestErasingAHistoryRemovesTheBodiesOfEntriesThatAgedOut(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The dead-letter queue has no history, but its message still has the shared body that it got in "q".
+func TestErasingADeadLetterRemovesItsSharedBody(t *testing.T) {
+	for name, erase := range map[string]func(historyNode) error{
+		"purge":  func(n historyNode) error { return n.operator().Purge(n.t.Context(), "dead") },
+		"delete": func(n historyNode) error { return n.operator().Delete(n.t.Context(), "dead") },
+		"task": func(n historyNode) error {
+			options := core.MoveOptions{Source: "dead", Delete: true}
+			options.Filter.From = 1
+			_, err := n.operator().StartMove(n.t.Context(), options)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "dead", MaxReceives: 5}}
+			withHistory(t, cfg, nil, func(n historyNode) {
+				n.declare("dead", settings.QueueConfig{})
+				n.fillOther(10)
+				n.send(historyBody())
+				n.settle("q", core.Settlement{Action: core.SettlePoison, Fallback: "dead"}, n.receive("q", 1)...)
+				n.ok(n.operator().Purge(n.t.Context(), "q"))
+				time.Sleep(3 * time.Minute)
+				n.ok(erase(n))
+				n.wantOnlyOther(10)
+			})
+		})
+	}
+}
+
+// flakyBodies fails to list the bodies of a segment the first time.
+type flakyBodies struct {
+	core.Store
+	failed *atomic.Bool
+}
+
+func (s flakyBodies) SegmentBodies(segment core.QID, visit func(core.Seq) bool) error {
+	if !s.failed.Swap(true) {
+		return errors.New("read error")
+	}
+	return s.Store.SegmentBodies(segment, visit)
+}
+
+func TestErasingIsRepeatedAfterAnError(t *testing.T) {
+	var failed atomic.Bool
+	tune := func(o *core.Options) { o.Store = flakyBodies{o.Store, &failed} }
+	withHistory(t, settings.QueueConfig{}, tune, func(n historyNode) {
+		n.fillOther(10)
+		n.send(historyBody())
+		n.ok(n.operator().Purge(n.t.Context(), "q"))
+		n.wantOnlyOther(10)
+		if !failed.Load() {
+			n.t.Error("no collection met the error")
+		}
+	})
 }

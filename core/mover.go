@@ -509,7 +509,7 @@ func (r *mover) stageExpiredLocked(q *queue, picks []movePick, keepExpired bool)
 // removeLocked deletes a message from q, and enqueues it at its destination if it has one.
 func (r *mover) removeLocked(batch *commit.Batch, q *queue, le *lanes.Lease, c *movePick) {
 	e := r.engine
-	if r.Delete && q.erasesBodies() {
+	if r.Delete {
 		e.bodies.Erase(batch, le.Segment)
 	}
 	q.journal.PutDrop(batch, le)

@@ -109,6 +109,9 @@ func Repair(store Store) ([]Queue, error) {
 			Value: record.AppendSegment(nil, references),
 		})
 	}
+	if len(rp.segments) > 0 { // a request to erase bodies may have been lost, or belong to a queue that is removed below
+		rp.put(record.PutSeq(record.EraseFrom, 1))
+	}
 	var all []Queue
 	for _, qid := range slices.Sorted(maps.Keys(rp.queues)) {
 		if q := rp.queues[qid]; !q.removed {

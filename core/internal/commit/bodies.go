@@ -19,7 +19,7 @@ import (
 // delivery. Selectors, expiry and moves do not need it.
 //
 // Shared bodies are grouped into segments:
-//   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
+//   - A segment takes new bodies until it reaches maxSegmentBytes, a body is erased or the broker shuts down. It is then closed.
 //   - A segment counts the copies that refer to it. Every Change keeps that count exact.
 //   - The reaper removes a closed segment when its count reaches zero. Until then, a bodyCollection can delete the unused bodies.
 const (
@@ -137,13 +137,13 @@ type bodySegment struct {
 	bytes int   // size of the bodies; an estimate if they were added before the engine started
 	dead  bool  // the segment can be removed: it is closed, and the removal of its last reference is durable
 
-	kept        int           // references that the current operation removes without leaving a body unused
-	released    bool          // a reference has been removed since the last bodyCollection
-	garbage     bool          // the segment may hold unused bodies
-	collectable bool          // the next bodyCollection includes the segment
-	erase       eraseState    // see BodyStore.Erase
-	collected   bool          // a body without references may have been deleted
-	marks       *segmentMarks // nil unless the segment is being collected
+	kept          int           // references that the current operation removes without leaving a body unused
+	released      bool          // a reference has been removed since the last bodyCollection
+	mayHaveUnused bool          // a reference may have been removed since the segment was last swept
+	collectable   bool          // the next bodyCollection includes the segment
+	erase         eraseState    // see BodyStore.Erase
+	collected     bool          // a body without references may have been deleted
+	marks         *segmentMarks // nil unless the segment is being collected
 
 	deltaBatch uint64
 	deltaIndex int
@@ -218,7 +218,7 @@ func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
 		seg.kept--
 	} else if n < 0 {
 		seg.released = true
-		seg.garbage = true
+		seg.mayHaveUnused = true
 	}
 	if n > 0 && seg.marks != nil {
 		seg.marks.added = true
@@ -285,7 +285,7 @@ func (t *BodyStore) Load(store change.Store) error {
 			bad = fmt.Errorf("body segment %d: %w", id, bad)
 			return false
 		}
-		seg := &bodySegment{id: id, live: live, dead: live == 0, garbage: true, collectable: true}
+		seg := &bodySegment{id: id, live: live, dead: live == 0, mayHaveUnused: true, collectable: true}
 		if t.eraseFrom != 0 && id >= t.eraseFrom {
 			seg.erase = eraseDue
 		}

@@ -43,21 +43,33 @@ type bodyCollection struct {
 // CollectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
 func (rp *Reaper) CollectBodies() {
 	c := bodyCollection{Reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
-	defer rp.bodies.endMarking(c.segments)
-	if len(c.segments) == 0 {
-		return
-	}
 	defer crash.Guard()
-	rp.seq.Flush() // every earlier reference is now in the store
-	err := record.WalkQueues(rp.store, c.markQueue)
-	for i := 0; i < len(c.segments) && err == nil; i++ {
-		if err = c.sweep(c.segments[i]); err == nil {
-			err = c.pace()
-		}
-	}
+	err := c.run()
 	if err != nil {
 		rp.life.LogError("failed to remove unused shared bodies", err)
 	}
+	rp.bodies.endMarking(c.segments, err != nil)
+}
+
+func (c *bodyCollection) run() error {
+	if len(c.segments) == 0 {
+		return nil
+	}
+	c.seq.Flush() // every earlier reference is now in the store
+	if err := record.WalkQueues(c.store, c.markQueue); err != nil {
+		return err
+	}
+	for _, seg := range c.segments {
+		if err := c.sweep(seg); errors.Is(err, change.ErrCorrupt) {
+			c.life.LogError("failed to read shared bodies", err, "segment", uint64(seg.id))
+		} else if err != nil {
+			return err
+		}
+		if err := c.pace(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // pace limits the collection's share of a processor. It returns ErrStopped once the engine has stopped.
@@ -141,7 +153,7 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 	}
 	c.bodies.resize(seg, seg.marks.bytes)
 	seg.collected = true
-	seg.garbage = seg.released
+	seg.mayHaveUnused = seg.released
 	seg.marks = nil
 	return nil
 }
@@ -184,17 +196,22 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 }
 
 // endMarking frees the marks that a collection has left, and stores what remains to be erased.
-func (t *BodyStore) endMarking(chosen []*bodySegment) {
+func (t *BodyStore) endMarking(chosen []*bodySegment, interrupted bool) {
 	batch, err := t.seq.Begin()
 	if err != nil {
 		return // the engine has stopped
 	}
 	defer t.seq.End()
 	for _, seg := range chosen {
-		if seg.marks != nil && seg.marks.erase && seg.erase == eraseNone {
+		m := seg.marks
+		seg.marks = nil
+		switch {
+		case m == nil || !m.erase: // nothing is left to erase
+		case interrupted || m.added: // the next collection may succeed
+			seg.erase = eraseDue
+		case seg.erase == eraseNone:
 			seg.erase = eraseBlocked
 		}
-		seg.marks = nil
 	}
 	t.advanceEraseFrom(batch)
 }

@@ -15,11 +15,11 @@ type eraseState uint8
 const (
 	eraseNone    eraseState = iota
 	eraseDue                // the next bodyCollection includes the segment
-	eraseBlocked            // a bodyCollection could not account for every reference, so the next waits until one is removed
+	eraseBlocked            // a bodyCollection met damage or missed a reference; the next waits until one is removed
 )
 
 // Erase makes a bodyCollection delete the segment's unused bodies, even if the broker restarts first. It closes the segment.
-// Call it in the batch that removes a reference to the segment.
+// If the caller removes a reference to the segment, it must do so in the same batch.
 func (t *BodyStore) Erase(batch *Batch, id change.QID) {
 	seg := t.byID[id]
 	if seg == nil {
@@ -40,7 +40,7 @@ func (t *BodyStore) EraseSince(batch *Batch, since change.Seq) {
 		return cmp.Compare(seg.id, id)
 	})
 	for _, seg := range t.order[max(next-1, 0):] { // the previous segment may have been open at that time
-		if seg.garbage && !seg.dead {
+		if seg.mayHaveUnused && !seg.dead {
 			t.Erase(batch, seg.id)
 		}
 	}

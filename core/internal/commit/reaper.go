@@ -67,7 +67,7 @@ func NewReaper(store change.Store, bodies *BodyStore) *Reaper {
 //
 // Deleting a message with a shared body must also decrement the body's reference count. A stored deletion task does not
 // say whether its queue had such messages. So if the node stores any shared body, every resumed task checks its queue's
-// messages for shared bodies. Nor does it say whether they are to be erased, so they are.
+// messages for shared bodies. ReapTask.Erase is not stored either, so every resumed task erases.
 func (rp *Reaper) Start() error {
 	shared := len(rp.bodies.order) > 0
 	err := rp.store.Reaps(func(q change.QID) bool {
