@@ -137,11 +137,13 @@ func (b backend) freeze(t *testing.T, folder string) {
 	primary, standby := shard.Primary(), shard.Standby()
 	f := facts{Edition: currentEdition, Standby: standby.Name}
 	fillQueues(t, primary.Node, &f)
+	fillHistory(t, primary.Node)
 	equal(t, standby.Stop(), 0)
 	fillTopics(t, primary.Node, &f)
 	fillSite(t, primary.Node)
 	fillWorker(t, primary.Node)
 	fillUserKey(t, primary.Node)
+	fillSchedules(t, primary.Node)
 	shard.Kill()
 
 	dir := t.TempDir()
@@ -158,7 +160,7 @@ func (b backend) freeze(t *testing.T, folder string) {
 func startCluster(t *testing.T, db *database, prepare func(*harness.Member)) *harness.Shard {
 	args := append(siteSettings(), "--cluster-secret-file", secretFile(t, clusterSecret))
 	if db != nil {
-		args = append(args, "--cluster-database-url", db.url)
+		args = append(args, "--cluster-database-url", db.url, "--set", "storage.max_size=1GiB") // a history needs the limit
 	}
 	return harness.StartShardsWith(t, 1, func(m *harness.Member) {
 		m.ExpectedProblem = "the broker time is" // see newStore

@@ -36,8 +36,9 @@ type facts struct {
 }
 
 // currentEdition rises whenever TestFreeze stores more, so that new checks can skip the files of earlier releases. Edition 1
-// adds the data of fillGroups and fillSite, and edition 2 that of fillWorker and fillUserKey.
-const currentEdition = 2
+// adds the data of fillGroups and fillSite, edition 2 that of fillWorker and fillUserKey, and edition 3 that of fillHistory
+// and fillSchedules.
+const currentEdition = 3
 
 // interimFolder holds the files of commits between releases. The basic tier skips them.
 const interimFolder = "interim"
@@ -121,6 +122,10 @@ func verify(t *testing.T, n *harness.Node, f *facts) {
 	if f.Edition >= 2 {
 		verifyWorker(t, n)
 		verifyUserKey(t, n)
+	}
+	if f.Edition >= 3 {
+		verifyHistory(t, n)
+		verifySchedules(t, n)
 	}
 	metrics := scrape(t, n)
 	for _, metric := range f.Metrics {

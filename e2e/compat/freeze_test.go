@@ -47,6 +47,7 @@ func freezeStandalone(t *testing.T, folder string) {
 	f := facts{Edition: currentEdition}
 	n := start(t, data)
 	fillQueues(t, n, &f)
+	fillHistory(t, n)
 	if code := n.Stop(); code != 0 {
 		t.Fatalf("the broker exited with %d", code)
 	}
@@ -55,6 +56,7 @@ func freezeStandalone(t *testing.T, folder string) {
 	fillSite(t, n)
 	fillWorker(t, n)
 	fillUserKey(t, n)
+	fillSchedules(t, n)
 	f.Metrics = scrape(t, n)
 	n.Kill()
 	pack(t, data, filepath.Join(folder, "data.zip"))

@@ -56,6 +56,8 @@ func (b backend) verifyWipe(t *testing.T) {
 	fillSite(t, primary.Node)
 	fillWorker(t, primary.Node)
 	fillUserKey(t, primary.Node)
+	fillHistory(t, primary.Node)
+	fillSchedules(t, primary.Node)
 	verify(t, wipe(t, shard).Node, &f)
 }
 
