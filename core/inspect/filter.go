@@ -104,7 +104,7 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	case max(len(f.Text), len(f.LooseText), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
 		return invalid("a filter's text, group, source and cause are each limited to %d bytes", maxTextBytes)
 	case f.MinAge < 0 || f.MaxAge < 0:
-		return invalid("an age must not be negative")
+		return invalid("an age must not be negative, got %v", min(f.MinAge, f.MaxAge))
 	case f.MaxAge > 0 && f.MinAge > f.MaxAge:
 		return invalid("no message can be both older than %v and newer than %v", f.MinAge, f.MaxAge)
 	case f.From < 0 || f.Until < 0 || f.AsOf < 0:

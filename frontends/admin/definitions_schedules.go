@@ -97,8 +97,6 @@ func (im *queueImport) checkScheduledMessage(ctx context.Context, queue string, 
 		cfg = q.Config
 	}
 	switch {
-	case m.TTL < 0:
-		return fmt.Errorf("%w: message.ttl must not be negative", definitions.ErrInvalid)
 	case cfg.Kind == settings.KindFIFO && m.Group == "":
 		return fmt.Errorf("%w: the FIFO queue %s requires message.group", definitions.ErrInvalid, queue)
 	case len(m.Body) > im.client.MaxBodyBytes(), cfg.MaxMessageBytes > 0 && int64(m.SizeBytes()) > cfg.MaxMessageBytes:

@@ -113,7 +113,7 @@ func coreMessage(m adminapi.NewMessage) (core.Message, error) {
 	}
 	if m.Delay != nil {
 		if *m.Delay < 0 {
-			return out, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
+			return out, fmt.Errorf("%w: delay must not be negative, got %v", core.ErrInvalidArgument, time.Duration(*m.Delay))
 		}
 		out.Delay = core.Exactly(time.Duration(*m.Delay))
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
@@ -109,6 +110,9 @@ func (a *backend) coreSchedule(d adminapi.ScheduleDefinition) (s core.Schedule, 
 		return s, m, fmt.Errorf("%w: cron is required", core.ErrInvalidArgument)
 	case d.Message.Delay != nil:
 		return s, m, fmt.Errorf("%w: the message of a schedule cannot have a delay", core.ErrInvalidArgument)
+	case d.Message.TTL < 0:
+		return s, m, fmt.Errorf("%w: message.ttl must not be negative, got %v",
+			core.ErrInvalidArgument, time.Duration(d.Message.TTL))
 	case d.Message.DedupID != "":
 		return s, m, fmt.Errorf("%w: omit dedup_id, because each run gets a new one", core.ErrInvalidArgument)
 	case d.Queue != "" && isReserved(a.client, d.Queue):

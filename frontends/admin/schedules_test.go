@@ -107,7 +107,7 @@ func TestInvalidScheduleIsRefusedAndChangesNothing(t *testing.T) {
 		{404, daily + `"queue":"absent"`, "absent"},
 		{400, daily + `"queue":"q.fifo"`, "group"},
 		{400, daily + `"queue":"q","message":{"delay":"1s"}`, "delay"},
-		{400, daily + `"queue":"q","message":{"ttl":"-1s"}`, ""},
+		{400, daily + `"queue":"q","message":{"ttl":"-1s"}`, "negative, got -1s"},
 		{400, daily + `"queue":"q.fifo","message":{"group":"g","dedup_id":"d"}`, "dedup_id"},
 		{413, daily + `"queue":"q","message":{"body":"` + strings.Repeat("x", 1025) + `"}`, ""},
 	} {

@@ -152,6 +152,17 @@ func ApplyProperty(out *core.Message, repeat *Repeat, name string, value any, no
 	return true, nil
 }
 
+// invalidNumber returns the error for a property whose value is not the number that want describes.
+func invalidNumber(name, want string, value any) error {
+	got := "another type"
+	if n, ok := integer(value); ok {
+		got = strconv.FormatInt(n, 10)
+	} else if text, ok := value.(string); ok {
+		got = fmt.Sprintf("%.100q", text)
+	}
+	return fmt.Errorf("%w: %s must be %s, got %s", core.ErrInvalidArgument, name, want, got)
+}
+
 // SetDelay applies a property that holds a delay or, if absolute is set, a delivery time. Both are in milliseconds. If a
 // message has several, the longest delay applies. If now is 0, SetDelay reads the system clock.
 //
@@ -163,7 +174,7 @@ func SetDelay(out *core.Message, name string, value any, absolute bool, now int6
 		ms = max(ms, now) - now
 	}
 	if !ok || ms < 0 || Milliseconds(ms) > settings.MaxDelay {
-		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, name)
+		return invalidNumber(name, "milliseconds, at most a year from now", value)
 	}
 	if !absolute {
 		PostponeExpiry(out, Milliseconds(ms)-max(out.Delay, 0))

@@ -50,12 +50,12 @@ func (r *Repeat) Set(name string, value any) error {
 		r.cron = strings.Clone(text) // a transaction outlives the read buffer
 	case word == "period":
 		if !isInteger || n < 0 || Milliseconds(n) > settings.MaxDelay {
-			return fmt.Errorf("%w: %s must be milliseconds, at most a year", core.ErrInvalidArgument, name)
+			return invalidNumber(name, "milliseconds, at most a year", value)
 		}
 		r.period = Milliseconds(n)
 		r.hasPeriod = true
 	case !isInteger:
-		return fmt.Errorf("%w: %s must be an integer", core.ErrInvalidArgument, name)
+		return invalidNumber(name, "an integer", value)
 	default:
 		r.count = n
 	}

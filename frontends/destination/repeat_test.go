@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -187,5 +188,23 @@ func TestFewRepetitionsWorkWhereSchedulesDoNot(t *testing.T) {
 		must(t, c.Request(c.message(q, "m", "AMQ_SCHEDULED_REPEAT:1", "AMQ_SCHEDULED_PERIOD:5")))
 		c.expect("m")
 		c.expect("m")
+	}
+}
+
+func TestInvalidRepeatErrorsNameTheValue(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		value any
+		want  string
+	}{
+		{"AMQ_SCHEDULED_REPEAT", "abc", `got "abc"`},
+		{"AMQ_SCHEDULED_PERIOD", "1s", `got "1s"`},
+		{"AMQ_SCHEDULED_PERIOD", int64(-5), "got -5"},
+		{"AMQ_SCHEDULED_PERIOD", true, "got another type"},
+	} {
+		err := new(destination.Repeat).Set(c.name, c.value)
+		if !errors.Is(err, core.ErrInvalidArgument) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s of %v returned %v, want an error with %s", c.name, c.value, err, c.want)
+		}
 	}
 }
