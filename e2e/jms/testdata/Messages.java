@@ -78,7 +78,9 @@ public class Messages extends Suite {
         for (int i = 0; i < properties.length; i += 2) {
             equal(properties[i + 1], message.getObjectProperty((String) properties[i]));
         }
-        equal(properties.length / 2, Collections.list((java.util.Enumeration<?>) message.getPropertyNames()).size());
+        var names = Collections.list((java.util.Enumeration<?>) message.getPropertyNames());
+        names.remove("JMSXDeliveryCount"); // the 6.4 client lists it for every message
+        equal(properties.length / 2, names.size());
     }
 
     public void headers() throws Exception {
