@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/bridge"
 )
 
@@ -129,7 +130,20 @@ func TestVirtualTopicDeliversOnceAcrossRestarts(t *testing.T) {
 	conformanceOnly(t)
 	const queue = "VConsumers.billing.orders"
 	sites := startExampleSites(t, 3)
-	// consume takes n messages at a site, and leaves once its acknowledgements are stored.
+	awaitConsumers := func(want int) {
+		for _, s := range sites {
+			await(t, fmt.Sprint(want, " consumers at each site"), func() error {
+				var q adminapi.Queue
+				err := api{t: t, addr: s.Admin}.call("GET /api/v1/queues/"+queue, nil, &q)
+				if err == nil && q.Consumers != want {
+					err = fmt.Errorf("%s has %d", s.Admin, q.Consumers)
+				}
+				return err
+			})
+		}
+	}
+	// consume takes n messages at a site, and leaves once its acknowledgements are stored. The site's link goes on pulling
+	// for a moment, and a stop would repeat a message that is in flight on it, so consume also waits for the link.
 	consume := func(at *exampleSite, n int) (bodies []string) {
 		c := at.login(t)
 		c.Subscribe(t, queue, "client-individual")
@@ -138,7 +152,9 @@ func TestVirtualTopicDeliversOnceAcrossRestarts(t *testing.T) {
 			bodies = append(bodies, m.Body)
 			c.Must(t, "ACK", "", "id", m.Headers["ack"])
 		}
+		awaitConsumers(1) // the client at this site, and its link at the others
 		c.Must(t, "DISCONNECT", "")
+		awaitConsumers(0)
 		slices.Sort(bodies)
 		return bodies
 	}
