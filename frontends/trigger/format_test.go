@@ -16,12 +16,13 @@ import (
 
 func respond(status int, body string) func(http.ResponseWriter, call) {
 	return func(w http.ResponseWriter, c call) {
+		text := body
 		if len(c.records) > 0 {
-			body = strings.ReplaceAll(body, "$ID", c.records[0].MessageID)
+			text = strings.ReplaceAll(body, "$ID", c.records[0].MessageID)
 		}
 		w.Header().Set("Location", "/elsewhere")
 		w.WriteHeader(status)
-		_, _ = io.WriteString(w, body)
+		_, _ = io.WriteString(w, text)
 	}
 }
 
