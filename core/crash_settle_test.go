@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"testing/synctest"
 	"time"
@@ -395,8 +396,10 @@ func (w *crashDriver) drainAll() {
 		w.releaseOwner(o, false)
 	}
 	w.declareAll()
+	// A delivery rate allows only a few messages per round, so the limit counts the rounds since the latest progress.
 	const maxRounds = 200
-	for range maxRounds {
+	fewest := math.MaxInt
+	for stalled := 0; stalled < maxRounds; stalled++ {
 		time.Sleep(20 * time.Second)
 		w.collectTasks()
 		for _, y := range w.queues {
@@ -404,6 +407,10 @@ func (w *crashDriver) drainAll() {
 		}
 		left := 0
 		w.tap.withLedgers(func(_, l *ledger) { left = len(l.where) })
+		if left < fewest {
+			fewest = left
+			stalled = 0
+		}
 		if left == 0 || w.failed() != nil {
 			w.drainSubs()
 			w.purgeHistories()
