@@ -139,7 +139,7 @@ func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*co
 func (q *queue) endIncarnationLocked(batch *commit.Batch, c *Client) commit.ReapTask {
 	isHistory := q.historyOf != ""
 	if isHistory {
-		q.engine.bodies.EraseSince(batch, Seq(q.id)) // the bodies of entries that have aged out
+		q.engine.bodies.EraseUnused(batch) // the bodies of entries that have aged out
 	}
 	task := q.journal.EndIncarnation(batch)
 	task.Erase = c.principal.Operator || isHistory || q.history.Load() != nil

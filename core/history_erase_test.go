@@ -163,3 +163,23 @@ func TestErasingIsRepeatedAfterAnError(t *testing.T) {
 		}
 	})
 }
+
+// A moved message keeps its shared body, which can be older than the history that gets its entry.
+func TestErasingAHistoryRemovesBodiesThatAreOlderThanIt(t *testing.T) {
+	withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
+		n.fillOther(10)
+		n.send(historyBody())
+		n.crash() // closes the segment
+		n.fillOther(1)
+		n.declare("late", settings.QueueConfig{History: time.Minute})
+		_, err := n.operator().StartMove(n.t.Context(), core.MoveOptions{Source: "q", Destination: "late"})
+		n.ok(err)
+		time.Sleep(time.Second)
+		if got := n.consume("late"); len(got) != 1 {
+			n.t.Fatalf("%d messages were moved, want 1", len(got))
+		}
+		time.Sleep(10 * time.Minute)
+		n.ok(n.operator().PurgeHistory(n.t.Context(), "late"))
+		n.wantOnlyOther(11)
+	})
+}

@@ -1,9 +1,6 @@
 package commit
 
 import (
-	"cmp"
-	"slices"
-
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 )
@@ -34,12 +31,9 @@ func (t *BodyStore) Erase(batch *Batch, id change.QID) {
 	}
 }
 
-// EraseSince calls Erase for the segments that may hold an unused body which was stored after the given sequence number.
-func (t *BodyStore) EraseSince(batch *Batch, since change.Seq) {
-	next, _ := slices.BinarySearchFunc(t.order, change.QID(since), func(seg *bodySegment, id change.QID) int {
-		return cmp.Compare(seg.id, id)
-	})
-	for _, seg := range t.order[max(next-1, 0):] { // the previous segment may have been open at that time
+// EraseUnused calls Erase for every segment that may hold an unused body.
+func (t *BodyStore) EraseUnused(batch *Batch) {
+	for _, seg := range t.order {
 		if seg.mayHaveUnused && !seg.dead {
 			t.Erase(batch, seg.id)
 		}
