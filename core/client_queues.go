@@ -246,29 +246,29 @@ const (
 
 // DeleteIf is like Delete, but keeps the queue unless the condition holds.
 func (c *Client) DeleteIf(ctx context.Context, name string, condition DeleteCondition) error {
+	allowed, err := c.authorize(access.Manage, name)
+	if err != nil {
+		return cmp.Or(c.catalogSuspended(), err)
+	}
 	switch condition {
 	case IfEmpty:
-		return c.deleteIfEmpty(ctx, name)
+		return c.deleteIfEmpty(ctx, allowed, name)
 	case IfUnused:
-		return c.deleteIfUnused(ctx, name)
+		return c.deleteIfUnused(ctx, allowed, name)
 	}
 	return fmt.Errorf("%w: unknown delete condition %d", ErrInvalidArgument, condition)
 }
 
-func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
+func (c *Client) deleteIfEmpty(ctx context.Context, allowed permit, name string) error {
 	if c.engine.shard != HomeShard {
 		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty",
 			ErrInvalidArgument, HomeShard)
-	}
-	allowed, err := c.authorize(access.Manage, name)
-	if err != nil {
-		return cmp.Or(c.catalogSuspended(), err)
 	}
 	if r := allowed.router(onAnyShard); r != nil {
 		return r.DeleteIfEmpty(ctx, c, name)
 	}
 	var refusal error
-	err = c.engine.delete(ctx, c, name, func(q *queue) bool {
+	err := c.engine.delete(ctx, c, name, func(q *queue) bool {
 		refusal = q.checkEmptyLocked()
 		return refusal == nil
 	})
@@ -278,12 +278,8 @@ func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
 	return err
 }
 
-func (c *Client) deleteIfUnused(ctx context.Context, name string) error {
+func (c *Client) deleteIfUnused(ctx context.Context, allowed permit, name string) error {
 	e := c.engine
-	allowed, err := c.authorize(access.Manage, name)
-	if err != nil {
-		return err
-	}
 	if allowed.router(onAnyShard) == nil {
 		return e.delete(ctx, c, name, func(q *queue) bool {
 			return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0

@@ -53,7 +53,8 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 }
 
 // Holds reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
-// does see every retained message that has already been delivered to a subscriber.
+// does see every retained message that has already been delivered to a subscriber. It needs no permission,
+// because it tells nothing to a client that has not received that message.
 func (v Retained) Holds(topic string, id MessageID) (bool, error) {
 	c := v.client
 	if r := c.unchecked().router(onHomeShard); r != nil {
@@ -64,7 +65,7 @@ func (v Retained) Holds(topic string, id MessageID) (bool, error) {
 
 // Watch makes p conditional. Publishing p fails with ErrSuperseded if an unconditional publish has set or cleared
 // the retained message of p.Topic since this call. A caller can therefore read the retained message and then decide whether
-// to publish. It must call stop afterward.
+// to publish. It must call stop afterward. Only the publish needs a permission.
 //
 // On a shard other than the home shard, Watch returns ErrCrossShard.
 func (v Retained) Watch(p *TopicPublish) (stop func(), _ error) {

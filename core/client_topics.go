@@ -191,8 +191,8 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 // If name is set, it lists that queue's bindings, sorted by filter. For the next page, set the after argument to the
 // last filter returned.
 //
-// If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
-// After method.
+// If name is empty, it lists the bindings of all queues that the client may see, except memory queues. For the next
+// page, use the last binding's After method.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
 	allowed, err := c.authorize(access.See, name)
 	if err != nil {
@@ -201,7 +201,7 @@ func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([
 	if r := allowed.router(onHomeShard); r != nil {
 		return r.Bindings(ctx, c, name, after, limit)
 	}
-	return c.engine.listBindings(ctx, name, after, limit)
+	return c.engine.listBindings(ctx, c, name, after, limit)
 }
 
 // ResumeBindings records c as a user of every binding of the named internal queue. Call it when a client resumes a

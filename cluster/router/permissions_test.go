@@ -3,6 +3,7 @@ package router_test
 import (
 	"context"
 	"errors"
+	"math"
 	"net"
 	"reflect"
 	"strings"
@@ -12,11 +13,14 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/usertest"
 )
 
-// Every exported method of core.Client is in exactly one of deniedCalls, filteredCalls and needsNoPermission.
+// Every exported method of core.Client is in exactly one of deniedCalls, filteredCalls and openCalls.
 
 func errorOf[T any](_ T, err error) error { return err }
 
@@ -65,8 +69,7 @@ func deniedCalls(ctx context.Context, c *core.Client, queue string) map[string]f
 		"PurgeHistory": func() error { return c.PurgeHistory(ctx, queue) },
 		"Delete":       func() error { return c.Delete(ctx, queue) },
 		"DeleteIf": func() error {
-			// Any shard but the home shard rejects IfEmpty as an invalid argument.
-			if err := c.DeleteIf(ctx, queue, core.IfEmpty); !errors.Is(err, core.ErrInvalidArgument) {
+			if err := c.DeleteIf(ctx, queue, core.IfEmpty); !errors.Is(err, core.ErrForbidden) {
 				return err
 			}
 			return c.DeleteIf(ctx, queue, core.IfUnused)
@@ -118,27 +121,90 @@ func filteredCalls(ctx context.Context, c *core.Client) map[string]func() (int, 
 
 func lengthOf[T any](items []T, err error) (int, error) { return len(items), err }
 
-// needsNoPermission maps a reason to the methods that it applies to.
-var needsNoPermission = map[string][]string{
-	"describes the client itself": {
-		"AccessChanged", "Account", "Connection", "Disabled", "HasShare", "IsBridge", "Principal", "ReadableSelector",
-		"RefusedAsAnonymous", "User",
-	},
-	"tells the frontend about the broker's configuration, clock or progress": {
-		"ApplyVirtualDefaults", "AwaitPublished", "ConfirmPrimary", "Deadline", "Guard", "LastSeq", "MaxBodyBytes",
-		"PresenceObserved", "RefusesAtOnce", "ReservedQueue", "SenderTime", "Site", "VirtualBindings",
-	},
-	"lets the frontend report or count what it has done": {
-		"Audit", "Connected", "CountDuplicates", "Discards", "TakeQuota",
-	},
-	"prepares or finishes an operation that is authorized": {
-		"AppendHandle", "CheckPrecondition", "CommitSoon", "NewOwner", "NewPoller", "NewStickyConsumer",
-	},
-	"uses the frontend's own state, which the frontend protects": {"BindingCounts", "Claims", "Record", "Records"},
-	"belongs to a topic service, which authorizes each request":  {"Call", "Service", "Subscribe"},
-	"reaches only the user's own schedules": {
-		"RemoveSchedule", "RemoveSchedules", "Schedules", "VisitSchedules",
-	},
+// openCalls returns a call of each method that needs no permission. A call reports whether its result is right for the user
+// of newNoPermissionsFixture.
+func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
+	returns := func(call func()) func() bool { // for a method without a result
+		return func() bool {
+			call()
+			return true
+		}
+	}
+	// Only the home shard has schedules.
+	onHome := func(err, want error) bool { return errors.Is(err, want) || errors.Is(err, core.ErrCrossShard) }
+	return map[string]func() bool{
+		// These describe the client itself.
+		"AccessChanged":      func() bool { return c.AccessChanged() != nil },
+		"Account":            func() bool { return !c.Account().Limited(quota.Connections) },
+		"Connection":         func() bool { return c.Connection() != nil },
+		"Disabled":           func() bool { return !c.Disabled() },
+		"HasShare":           func() bool { return c.HasShare() },
+		"IsBridge":           func() bool { return !c.IsBridge() },
+		"Principal":          func() bool { return c.Principal().Name == "ann" },
+		"ReadableSelector":   func() bool { return c.ReadableSelector("#") != nil },
+		"RefusedAsAnonymous": func() bool { return !c.RefusedAsAnonymous() },
+		"User":               func() bool { return c.User().Name == "ann" },
+
+		// These tell the frontend about the broker's configuration, clock or progress.
+		"ApplyVirtualDefaults": func() bool {
+			cfg := standard(0)
+			c.ApplyVirtualDefaults("on0", &cfg)
+			return cfg.Overflow == standard(0).Overflow
+		},
+		"AwaitPublished":   func() bool { return c.AwaitPublished(ctx) == nil },
+		"ConfirmPrimary":   func() bool { return c.ConfirmPrimary() == nil },
+		"Deadline":         func() bool { return c.Deadline(c.SenderTime(), math.MaxInt64/2) >= math.MaxInt64/2 },
+		"Guard":            func() bool { return !c.Guard("on0").Reserved },
+		"LastSeq":          func() bool { return c.LastSeq() <= c.Local().LastSeq() },
+		"MaxBodyBytes":     func() bool { return c.MaxBodyBytes() > 0 },
+		"PresenceObserved": func() bool { return !c.PresenceObserved() },
+		"RefusesAtOnce":    func() bool { return !c.RefusesAtOnce("on1") },
+		"ReservedQueue":    func() bool { return !c.ReservedQueue("on0") },
+		"SenderTime":       func() bool { return c.SenderTime() > 0 },
+		"Site":             func() bool { return c.Site() == "" },
+		"VirtualBindings":  func() bool { return len(c.VirtualBindings("on0")) == 0 },
+
+		// These let the frontend report or count what it has done.
+		"Audit":           returns(func() { c.Audit(audit.Denied, "read", "on0") }),
+		"Connected":       func() bool { return c.Connected(event.Peer{}) != nil },
+		"CountDuplicates": returns(func() { c.CountDuplicates(1) }),
+		"Discards":        func() bool { return c.Discards() != nil },
+		"TakeQuota":       func() bool { return c.TakeQuota(quota.Connections) == nil },
+
+		// These prepare or finish an operation that is authorized.
+		"AppendHandle":      func() bool { return len(c.AppendHandle(nil, core.Receipt{})) > 0 },
+		"CheckPrecondition": func() bool { return c.CheckPrecondition(nil) == nil },
+		"CommitSoon":        returns(func() { c.CommitSoon() }),
+		"NewOwner":          func() bool { return c.NewOwner() != nil },
+		"NewPoller":         func() bool { return c.NewPoller() != nil },
+		"NewStickyConsumer": func() bool { return c.NewStickyConsumer() != nil },
+
+		// These use the frontend's own state, which the frontend protects.
+		"BindingCounts": func() bool { return errorOf(c.BindingCounts("internal/")) == nil },
+		"Claims":        func() bool { return c.Claims() != core.Claims{} },
+		"Record":        func() bool { return errorOf(c.Record(ctx, "r")) == nil },
+		"Records":       func() bool { return c.Records(ctx, "r", "", func(string, []byte) bool { return true }) == nil },
+
+		// These belong to a topic service, which authorizes each request.
+		"Call":    func() bool { return errors.Is(errorOf(c.Call(ctx, "missing", nil)), core.ErrNoService) },
+		"Service": func() bool { return errors.Is(errorOf(c.Service("missing")), core.ErrNoService) },
+		"Subscribe": func() bool {
+			return errors.Is(errorOf(c.Subscribe(core.Subscription{Topic: "a", Queue: "on0"}, nil)), core.ErrInvalidTopic)
+		},
+
+		// These reach only the user's own schedules.
+		"RemoveSchedule":  func() bool { return onHome(c.RemoveSchedule(ctx, "s"), core.ErrNoSchedule) },
+		"RemoveSchedules": func() bool { return onHome(c.RemoveSchedules(ctx), nil) },
+		"Schedules": func() bool {
+			all, err := c.Schedules(ctx)
+			return onHome(err, nil) && len(all) == 0
+		},
+		"VisitSchedules": func() bool {
+			visited := false
+			err := c.VisitSchedules(ctx, func(core.NamedSchedule) { visited = true })
+			return onHome(err, nil) && !visited
+		},
+	}
 }
 
 func TestEveryClientMethodHasAPermissionRule(t *testing.T) {
@@ -149,16 +215,14 @@ func TestEveryClientMethodHasAPermissionRule(t *testing.T) {
 	for name := range filteredCalls(t.Context(), nil) {
 		rules[name]++
 	}
-	for _, names := range needsNoPermission {
-		for _, name := range names {
-			rules[name]++
-		}
+	for name := range openCalls(t.Context(), nil) {
+		rules[name]++
 	}
 	client := reflect.TypeFor[*core.Client]()
 	for i := range client.NumMethod() {
 		name := client.Method(i).Name
 		if rules[name] != 1 {
-			t.Errorf("Client.%s must be in exactly one of deniedCalls, filteredCalls and needsNoPermission", name)
+			t.Errorf("Client.%s must be in exactly one of deniedCalls, filteredCalls and openCalls", name)
 		}
 		delete(rules, name)
 	}
@@ -227,5 +291,47 @@ func TestUserWithoutPermissionsFindsNothing(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestUserWithoutPermissionsMayCallOpenMethods(t *testing.T) {
+	for name, via := range viaShards {
+		t.Run(name, func(t *testing.T) {
+			f, c := newNoPermissionsFixture(t, via)
+			ctx := t.Context()
+			operator := f.Shard(core.HomeShard).Engine.Client(core.Principal{Broker: true, Operator: true})
+			schedule := core.Schedule{Name: "s", Queue: "on0", Cron: "0 0 1 1 *"}
+			f.eventually("the schedule is accepted", func() bool {
+				return errorOf(operator.PutSchedule(ctx, schedule, core.Message{Body: []byte("a")})) == nil
+			})
+			for method, call := range openCalls(ctx, c) {
+				if !call() {
+					t.Errorf("%s has the wrong result", method)
+				}
+			}
+			if n, err := lengthOf(operator.Schedules(ctx)); n != 1 || err != nil {
+				t.Errorf("the operator has %d schedules and error %v, want one schedule", n, err)
+			}
+		})
+	}
+}
+
+func TestAllBindingsOmitQueuesThatTheUserMayNotSee(t *testing.T) {
+	policy, err := access.Parse(strings.NewReader("user ann\nqueue read *\nqueue deny hidden\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := newFixture(t, 2, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
+	for _, queue := range []string{"hidden", "visible"} {
+		f.declare(queue, standard(0))
+		f.must(f.Client(core.HomeShard).Bind(t.Context(), core.Binding{Filter: "a", Queue: queue}))
+	}
+	for name, via := range viaShards {
+		c := f.Shard(via).Engine.Client(core.Principal{Name: "ann", Remote: &net.TCPAddr{}})
+		// With a limit of one, the hidden binding must not use up the page.
+		got, err := c.Bindings(t.Context(), "", "", 1)
+		if err != nil || len(got) != 1 || got[0].Queue != "visible" {
+			t.Errorf("through the %s: got %v and error %v, want the binding of the visible queue", name, got, err)
+		}
 	}
 }
