@@ -28,6 +28,14 @@ func (w *week) consumerOutage() error {
 		w.monitor.awaitSeries(fmt.Sprintf("sum(broker_queue_messages{queue=%q}) >= %d", billingQueue, w.backlog)))
 }
 
+// restoredConfig has the access files of a node. A restored broker keeps its checks on, and refuses clients without them.
+const restoredConfig = `
+users_file: $CONFIG_DIR/users
+acl_file: $CONFIG_DIR/acl
+sqs:
+  access_keys: [{ id: app, secret_file: $CONFIG_DIR/sqs-secret }]
+`
+
 // backup takes a backup under load, restores it to a standalone broker, and receives the whole backlog from there.
 func (w *week) backup() error {
 	dir := w.t.TempDir()
@@ -39,7 +47,11 @@ func (w *week) backup() error {
 	if err := w.cluster.run("restore", archive, "--data", data); err != nil {
 		return err
 	}
-	restored := harness.StartNode(w.t, "--data", data)
+	config := filepath.Join(w.cluster.nodes[0].dir, "restored.yaml")
+	if err := os.WriteFile(config, []byte(restoredConfig), 0o600); err != nil {
+		return err
+	}
+	restored := harness.StartNode(w.t, "--config", config, "--data", data)
 	defer restored.Kill()
 	l := w.orders.billing.withoutDeliveries("restored billing")
 	consumers := w.orders.consume(sqs.NewFromConfig(awsConfig(w.cluster, restored.URL())), billingQueue, l, peakWorkers)
