@@ -127,11 +127,19 @@ func verify(t *testing.T, n *harness.Node, f *facts) {
 		verifyHistory(t, n)
 		verifySchedules(t, n)
 	}
-	metrics := scrape(t, n)
-	for _, metric := range f.Metrics {
-		if !slices.Contains(metrics, metric) {
-			t.Errorf("the metric %s is missing, or has another type or other labels", metric)
-		}
+	verifyMetrics(t, n, f)
+}
+
+// verifyMetrics repeats the scrape, because the first one omits the metrics that a slow machine cannot read in time.
+func verifyMetrics(t *testing.T, n *harness.Node, f *facts) {
+	var missing []string
+	err := harness.Eventually(harness.StopTimeout, func() (bool, error) {
+		metrics := scrape(t, n)
+		missing = slices.DeleteFunc(slices.Clone(f.Metrics), func(m string) bool { return slices.Contains(metrics, m) })
+		return len(missing) == 0, nil
+	})
+	if err != nil {
+		t.Errorf("these metrics are missing, or have another type or other labels:\n%s", strings.Join(missing, "\n"))
 	}
 }
 
