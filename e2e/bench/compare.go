@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // comparison is the state of the "compare" command.
@@ -204,6 +205,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			}
 			fmt.Fprintf(c.progress, "%s, %s, run %d (%.1f s): %s: %s\n",
 				w.name, k.name, round+1, time.Since(start).Seconds(), w.metrics[0], formatNumber(values[w.metrics[0]]))
+			wait.For(ctx.Done(), w.rest)
 		}
 	}
 	return out, failures

@@ -23,6 +23,10 @@ type workload struct {
 	slow        bool     // The workload runs only once, unless --runs is given.
 	transient   bool     // No broker stores the messages.
 
+	// rest is the pause after each run. For several seconds after a backlog is deleted, a disk that discards the freed
+	// blocks can stall, which would distort the next run's tail latency.
+	rest time.Duration
+
 	headline   bool   // The README and the chart show the workload.
 	section    string // The table in docs/reference/performance.md that shows the results.
 	contenders []*contender
@@ -275,6 +279,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			title:   "STOMP, 1,000 messages/s",
 			args:    "stomp --producers 1 --consumers 1 --queues 1 --window 1000 --rate 1000",
 			stretch: 3,
+			rest:    10 * time.Second,
 			metrics: []metric{metricP50, metricP99, metricP999, metricBacklogRate},
 		},
 	}
