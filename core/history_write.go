@@ -106,10 +106,12 @@ func (q *queue) stageNeighborsLocked(decisions []decision, by *inspect.Client) (
 	if n < 2 || first.Place.Kind == PlaceDelayed {
 		return 0
 	}
+	// Capturing decisions would move the caller's buffer to the heap, also in queues without a history.
+	neighbors := slices.Clone(decisions[:n])
 	// After an error, the lookups find out which message it affects.
 	_ = q.engine.store.Messages(q.journal.QID(), first.Place, first.Seq, lease(n-1).Seq+1, func(seq Seq, rec []byte) bool {
-		if seq == lease(staged).Seq {
-			q.stageEntryLocked(lease(staged), rec, message.Acknowledged, by)
+		if le := &q.leases.Slab[neighbors[staged].index]; seq == le.Seq {
+			q.stageEntryLocked(le, rec, message.Acknowledged, by)
 			staged++
 		}
 		return staged < n
