@@ -54,7 +54,7 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 
 // Holds reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
 // does see every retained message that has already been delivered to a subscriber. It needs no permission,
-// because it tells nothing to a client that has not received that message.
+// because the caller must already know the message's ID.
 func (v Retained) Holds(topic string, id MessageID) (bool, error) {
 	c := v.client
 	if r := c.unchecked().router(onHomeShard); r != nil {

@@ -106,7 +106,8 @@ func (q *queue) stageNeighborsLocked(decisions []decision, by *inspect.Client) (
 	if n < 2 || first.Place.Kind == PlaceDelayed {
 		return 0
 	}
-	// Capturing decisions would move the caller's buffer to the heap, also in queues without a history.
+	// The callback uses a copy. If it captured decisions, Engine.settle would allocate that slice on the heap for every
+	// acknowledgement, even in a queue without a history.
 	neighbors := slices.Clone(decisions[:n])
 	// After an error, the lookups find out which message it affects.
 	_ = q.engine.store.Messages(q.journal.QID(), first.Place, first.Seq, lease(n-1).Seq+1, func(seq Seq, rec []byte) bool {

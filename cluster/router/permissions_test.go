@@ -133,7 +133,7 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 	// Only the home shard has schedules.
 	onHome := func(err, want error) bool { return errors.Is(err, want) || errors.Is(err, core.ErrCrossShard) }
 	return map[string]func() bool{
-		// These describe the client itself.
+		// Methods that describe the client itself.
 		"AccessChanged":      func() bool { return c.AccessChanged() != nil },
 		"Account":            func() bool { return !c.Account().Limited(quota.Connections) },
 		"Connection":         func() bool { return c.Connection() != nil },
@@ -145,7 +145,7 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"RefusedAsAnonymous": func() bool { return !c.RefusedAsAnonymous() },
 		"User":               func() bool { return c.User().Name == "ann" },
 
-		// These tell the frontend about the broker's configuration, clock or progress.
+		// Methods that report the broker's configuration, clock or progress.
 		"ApplyVirtualDefaults": func() bool {
 			cfg := standard(0)
 			c.ApplyVirtualDefaults("on0", &cfg)
@@ -164,14 +164,14 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"Site":             func() bool { return c.Site() == "" },
 		"VirtualBindings":  func() bool { return len(c.VirtualBindings("on0")) == 0 },
 
-		// These let the frontend report or count what it has done.
+		// Methods that let the frontend report or count what it has done.
 		"Audit":           returns(func() { c.Audit(audit.Denied, "read", "on0") }),
 		"Connected":       func() bool { return c.Connected(event.Peer{}) != nil },
 		"CountDuplicates": returns(func() { c.CountDuplicates(1) }),
 		"Discards":        func() bool { return c.Discards() != nil },
 		"TakeQuota":       func() bool { return c.TakeQuota(quota.Connections) == nil },
 
-		// These prepare or finish an operation that is authorized.
+		// Methods that prepare or finish another operation, which checks the permissions.
 		"AppendHandle":      func() bool { return len(c.AppendHandle(nil, core.Receipt{})) > 0 },
 		"CheckPrecondition": func() bool { return c.CheckPrecondition(nil) == nil },
 		"CommitSoon":        returns(func() { c.CommitSoon() }),
@@ -179,20 +179,20 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"NewPoller":         func() bool { return c.NewPoller() != nil },
 		"NewStickyConsumer": func() bool { return c.NewStickyConsumer() != nil },
 
-		// These use the frontend's own state, which the frontend protects.
+		// Methods that read a frontend's private state. The frontend checks access to it.
 		"BindingCounts": func() bool { return errorOf(c.BindingCounts("internal/")) == nil },
 		"Claims":        func() bool { return c.Claims() != core.Claims{} },
 		"Record":        func() bool { return errorOf(c.Record(ctx, "r")) == nil },
 		"Records":       func() bool { return c.Records(ctx, "r", "", func(string, []byte) bool { return true }) == nil },
 
-		// These belong to a topic service, which authorizes each request.
+		// Methods for topic services, such as SNS. The service authorizes each request.
 		"Call":    func() bool { return errors.Is(errorOf(c.Call(ctx, "missing", nil)), core.ErrNoService) },
 		"Service": func() bool { return errors.Is(errorOf(c.Service("missing")), core.ErrNoService) },
 		"Subscribe": func() bool {
 			return errors.Is(errorOf(c.Subscribe(core.Subscription{Topic: "a", Queue: "on0"}, nil)), core.ErrInvalidTopic)
 		},
 
-		// These reach only the user's own schedules.
+		// Methods that reach only the user's own schedules.
 		"RemoveSchedule":  func() bool { return onHome(c.RemoveSchedule(ctx, "s"), core.ErrNoSchedule) },
 		"RemoveSchedules": func() bool { return onHome(c.RemoveSchedules(ctx), nil) },
 		"Schedules": func() bool {
