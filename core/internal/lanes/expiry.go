@@ -69,13 +69,18 @@ func (x Expiry) retentionEnd(t Times) int64 {
 // starts when the message is due.
 func (t Times) RetentionEnd(cfg *settings.QueueConfig) int64 {
 	keep := cfg.Retention.Milliseconds()
-	switch {
-	case keep == 0:
+	if keep == 0 {
 		return 0
-	case cfg.Kind == settings.KindFIFO:
-		return t.EnqueuedAt + cfg.Delay.Milliseconds() + keep
 	}
-	return max(t.EnqueuedAt, t.DueAt) + keep
+	return t.Due(cfg) + keep
+}
+
+// Due returns when the message's delay ends, or its enqueue time if it has none.
+func (t Times) Due(cfg *settings.QueueConfig) int64 {
+	if cfg.Kind == settings.KindFIFO {
+		return t.EnqueuedAt + cfg.Delay.Milliseconds()
+	}
+	return max(t.EnqueuedAt, t.DueAt)
 }
 
 // Expiry returns the queue's rules for expiry.
