@@ -106,7 +106,12 @@ type Subscription struct {
 	// DeadLetterQueue gets the copy if Queue does not exist, is full, cannot take a message of that size, or is on another
 	// shard. Like any dead letter, the copy is exempt from that queue's limits on size and length. A copy that neither
 	// queue takes is counted as discarded, unless a full queue, or one on another shard, fails the publish.
+	//
+	// The queue is created on demand; see [Subscription.EnsureDeadLetterQueue].
 	DeadLetterQueue string
+	// HoldingQueue, if not empty, is an internal queue of the service. It is created on demand, and takes the place of a
+	// DeadLetterQueue that its user cannot create or write to. The service must move its messages on.
+	HoldingQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
 	// DeadLetterUser, if not nil, has chosen DeadLetterQueue, so that this user's permissions apply to it instead of User's.
@@ -530,12 +535,17 @@ func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDesti
 	} else if made.Undeliverable != nil {
 		reason = *made.Undeliverable
 	}
-	switch dlq, err := subscriberQueue(c.list.queue, s.DeadLetterQueue); {
+	var dlq *queue
+	var err error
+	if valid && s.DeadLetterQueue != "" {
+		dlq, err = s.deadLetterDestination(c.list)
+	}
+	switch {
+	case errors.Is(err, ErrForbidden):
+		reason = discard.Denied
 	case err != nil:
 		return copyDestination{}, err
-	case dlq == nil || dlq == q || !valid:
-	case s.deadLetterUser() != nil && s.checkDeadLetters(c.engine.actAs(*s.deadLetterUser())) != nil:
-		reason = discard.Denied
+	case dlq == nil || dlq == q:
 	default:
 		if fits {
 			reason = discard.Overflow

@@ -274,7 +274,7 @@ func TestFullQueueFailsThePublishOnlyIfItsSubscriberMayPublish(t *testing.T) {
 		n.declare(settings.QueueConfig{MaxMessages: 1}, "full")
 		n.declare(settings.QueueConfig{}, "other", "dead")
 		n.setACL("user ann\nqueue all *\ntopic svc/#\n")
-		n.add("ann", tagged("full", "missing", ""))
+		n.add("ann", tagged("full", "", ""))
 		n.add("", tagged("other", "", ""))
 		n.send("a")
 		_, err := n.try(core.Message{Body: []byte("b")})

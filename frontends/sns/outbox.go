@@ -80,6 +80,7 @@ func (s *service) startOutboxes(ctx context.Context, b plugins.Broker) (await fu
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.outboxes = r
+	r.group.Go(r.runHeld)
 	for _, sub := range s.subscriptions {
 		if sub.outbox != nil {
 			r.start(sub.outbox)
@@ -361,18 +362,17 @@ func (r *outboxRunner) giveUp(
 	}
 	if sub.deadLetterQueue != "" {
 		var err error
-		unread := p.use(ctx, func(m *core.Stored) { err = moveToDeadLetterQueue(ctx, c, sub, m, d.Receipt) })
+		unread := p.use(ctx, func(m *core.Stored) { err = moveToDeadLetterQueue(ctx, c, sub, sub.queue, m, d.Receipt) })
 		if unread != nil {
 			sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", unread), time.Now()})
 			return false
 		}
 		switch {
-		case errors.Is(err, core.ErrForbidden):
+		case errors.Is(err, errTopicDenied):
 			reason = discard.Denied
-		case errors.Is(err, core.ErrNoQueue):
-			reason = discard.NoQueue
 		case err != nil:
-			sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("dead-letter queue: %.300v", err), time.Now()})
+			text := fmt.Sprintf("dead-letter queue %s: %.300v", sub.deadLetterQueue, err)
+			sub.outbox.lastError.Store(&deliveryError{text, time.Now()})
 			return false
 		default:
 			return true
@@ -380,31 +380,4 @@ func (r *outboxRunner) giveUp(
 	}
 	c.Discards().Add(reason, prefix+sub.Topic, 1)
 	return true
-}
-
-func moveToDeadLetterQueue(
-	ctx context.Context, c *core.Client, sub *subscription, d *core.Stored, receipt core.Receipt,
-) error {
-	if err := c.Check(core.OnTopic(access.Read, prefix+sub.Topic)); err != nil {
-		return err
-	}
-	m := core.Message{
-		Body:        d.Body,
-		Group:       string(d.Group),
-		ContentType: string(d.ContentType),
-		Topic:       string(d.Topic),
-		Origin:      d.Origin,
-		Internal:    true,
-	}
-	for a := range d.Attributes {
-		if a.Kind != core.AttributeSystem || !strings.HasPrefix(a.Name, headerAttribute) {
-			m.Attributes = append(m.Attributes, a)
-		}
-	}
-	tx := c.Begin()
-	err := errors.Join(tx.Publish(sub.deadLetterQueue, m), tx.SettleHeld(sub.queue, core.Settlement{Receipt: receipt}))
-	if err == nil {
-		_, err = tx.Commit(ctx)
-	}
-	return err
 }

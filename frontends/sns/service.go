@@ -365,6 +365,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 	next := core.Subscription{
 		Topic:           prefix + r.Topic,
 		DeadLetterQueue: sub.deadLetterQueue,
+		HoldingQueue:    r.holdingQueue(),
 		User:            r.User,
 		DeadLetterUser:  r.DeadLetterUser,
 		Webhook:         r.isHTTP(),
@@ -467,7 +468,7 @@ func (s *service) sweep(ctx context.Context) {
 	for _, name := range queues {
 		steps = append(steps, func() {
 			leftover := s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && !used[name]
-			if leftover {
+			if leftover && !strings.HasPrefix(name, holdingQueues) { // see moveAllHeld
 				s.deleteQueue(ctx, name)
 			}
 		})
