@@ -27,7 +27,7 @@ func RemovedSetting(name string) string {
 		return renamed("cluster.database_url_file", "cluster: {database_url_file: FILE}")
 	case "mqtt_session_messages", "mqtt_session_size", "mqtt_session_overflow":
 		return "sessions have no limit unless a policy sets one: remove this setting, and to keep a limit, write " +
-			`"policies: [{name: sessions, match: '#', apply_to: durable, max_messages: NUMBER}]"`
+			`"policies: [{name: sessions, match: '#', apply_to: durable, max_messages: NUMBER, overflow: drop-oldest}]"`
 	}
 	return ""
 }

@@ -87,7 +87,11 @@ func (e *Engine) skippedSettings(rec *record.Queue) (sentences []string) {
 		return sentences
 	}
 	cfg := *rec.Config
-	p.Apply(e.resolver.targetWithFilters(rec), &cfg)
+	target := e.resolver.targetWithFilters(rec)
+	p.Apply(target, &cfg)
+	if explainer, ok := p.(settings.PolicyExplainer); ok {
+		sentences = append(sentences, explainer.Skipped(target, &cfg)...)
+	}
 	for _, key := range restrictedSettings(&cfg) {
 		policy := cfg.InheritedFrom(key)
 		if err := e.checkRestricted(rec, key); err != nil && policy != "" {

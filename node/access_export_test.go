@@ -20,6 +20,12 @@ func (n *Node) CheckAndDefine(ops ...definitions.Op) (warnings []string, err err
 	return warnings, err
 }
 
+// Define stores definitions without the checks of the API, as an earlier release may have done.
+func (n *Node) Define(ops ...definitions.Op) error {
+	_, err := n.definitions.Apply(n.ctx, "test", ops...)
+	return err
+}
+
 // RemovalEffects describes the removal of a user's password.
 func (n *Node) RemovalEffects(ctx context.Context, user string) (effects []string, disable bool) {
 	key := definitions.Key{Kind: definitions.KindUser, Name: user}

@@ -29,6 +29,7 @@ type destinationPolicies struct {
 
 func checkPolicies(c configs.Config, s *pluginhost.Set) error {
 	policies, err := queuesettings.CompilePolicies(c.Policies, s.Policy().SetAttributes)
+	err = errors.Join(err, queuesettings.CheckOverflow(c.Policies))
 	if err != nil || policies == nil || len(policies.DeadLetterQueues()) == 0 {
 		return err
 	}

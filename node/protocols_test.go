@@ -55,10 +55,11 @@ func TestLargeMessagesNeedResources(t *testing.T) {
 }
 
 func TestPoliciesLimitMQTTSessionsByName(t *testing.T) {
-	n := run(t, broker.WithFrontends("mqtt"), broker.Set("policies", `[{match: "mqtt/#", max_messages: 7, overflow: close}]`))
+	n := run(t, broker.WithFrontends("mqtt"), broker.Set("policies",
+		`[{match: "mqtt/#", overflow: close}, {match: "mqtt/#", max_messages: 7, overflow: drop-oldest}]`))
 	defer mqttAs(t, n, "ann", "dev", "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1).Close()
 	wantSetting(t, n, "mqtt/dev", "max_messages", "7 policy mqtt/#")
-	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
+	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest policy mqtt/#")
 	wantSetting(t, n, "mqtt/~qos0/1", "overflow", "close policy mqtt/#")
 }
 

@@ -86,7 +86,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 		{"PATCH", "queues/NAME", `{"forward_to":"orders"}`, nil},
 		{"PATCH", "queues/NAME", `{"delay":"1m"}`, nil},
 		{"PATCH", "queues/NAME", `{"idle_expiry":"1m"}`, nil},
-		{"PATCH", "queues/NAME", `{"max_messages":5}`, []string{session, shared}},
+		{"PATCH", "queues/NAME", `{"max_messages":5,"overflow":"reject"}`, []string{session, shared}},
 		{"POST", "queues/NAME/purge", "", []string{session, shared}},
 		{"POST", "queues/NAME/receive", `{}`, []string{shared}},
 		{"POST", "queues/NAME/settle", `{"settlements":[{"receipt":"x","action":"delete"}]}`, []string{shared}},

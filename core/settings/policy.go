@@ -56,6 +56,13 @@ type PolicyTarget struct {
 	NoDeadLetter bool
 }
 
+// A PolicyExplainer is an optional interface of [Policies].
+type PolicyExplainer interface {
+	// Skipped returns a sentence for each setting that a matching policy has but does not supply to the queue, if an
+	// operator could expect it to. The configuration is a result of Apply.
+	Skipped(q PolicyTarget, cfg *QueueConfig) []string
+}
+
 // Policies supplies settings to the queues that match a pattern. Its methods run under engine locks, so they must not
 // call the engine. They must also not modify the maps and slices inside a QueueConfig.
 type Policies interface {

@@ -53,7 +53,7 @@ type RetentionStart uint8
 
 // Starting points of the retention period. FIFO queues always use RetentionFromArrival.
 const (
-	RetentionFromSend    RetentionStart = 0 // when the message was sent to its original queue, as in SQS
+	RetentionFromSend    RetentionStart = 0 // when the message was due in its original queue, as in SQS
 	RetentionFromArrival RetentionStart = 1 // when the message arrived in the dead-letter queue, as in ActiveMQ
 )
 
@@ -409,7 +409,7 @@ func ImplicitQueueConfig(name string, subscription bool) QueueConfig {
 	}
 	c := UnlimitedQueueConfig(kind)
 	if subscription {
-		// If someone gives a subscription a limit, it drops its oldest messages instead of blocking publishers.
+		// This marks the queue as a subscription, whose limits must state an overflow. Those of earlier releases drop.
 		c.Overflow = OverflowDropOldest
 	}
 	c.SaveDefaults()

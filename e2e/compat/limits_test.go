@@ -27,12 +27,13 @@ func TestReleasedSessionsAndGroupsHaveNoDefaultLimit(t *testing.T) {
 		}
 		wantLimits(`"unlimited"`, `"unlimited"`)
 
-		harness.CLI(t, n, "policy", "set", "all", "--match", "#", "--apply-to", "durable", "--max-size", "5000", "--yes")
+		harness.CLI(t, n, "policy", "set", "all", "--match", "#", "--apply-to", "durable", "--max-size", "5000",
+			"--overflow", "drop-oldest", "--yes")
 		wantLimits(`"unlimited"`, `"5kB"`)
 
 		// A limit that equals the old default stays once someone has chosen it.
 		for _, name := range queues {
-			harness.CLI(t, n, "queue", "set", name, "--max-messages", "1000000", "--yes")
+			harness.CLI(t, n, "queue", "set", name, "--max-messages", "1000000", "--overflow", "drop-oldest", "--yes")
 		}
 		equal(t, n.Stop(), 0)
 		n = start(t, dir)

@@ -123,7 +123,7 @@ func TestReaderCannotStopPublishers(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{})
 	f.acl += "queue manage dsub/*\nuser alice\ntopic read b/#\n"
-	f.yaml = "policies: [{match: 'b/#', apply_to: [durable], max_messages: 1}]"
+	f.yaml = "policies: [{match: 'b/#', apply_to: [durable], max_messages: 1, overflow: drop-oldest}]"
 	f.start()
 	f.wantError(f.subscribeDurably("alice", "k", "x-max-length", "1", "x-overflow", "reject-publish"), "Access refused")
 	f.wantError(f.subscribeDurably("alice", "k", "x-max-length", "2"), "Access refused")

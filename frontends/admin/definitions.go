@@ -90,7 +90,7 @@ func (s *Server) definitionRoutes() []route {
 		withRawBody(atHome, adminapi.PutQuota, maxSettingsBytes, d.putQuota),
 		noBody(atHome, adminapi.DeleteQuota, d.remover(definitions.KindQuota)),
 		noBody(atHome, adminapi.ListPolicies, d.listPolicies),
-		noBody(atHome, adminapi.GetPolicy, getter(d, definitions.KindPolicy, apiPolicy)),
+		noBody(atHome, adminapi.GetPolicy, getter(d, definitions.KindPolicy, d.shownPolicy)),
 		withRawBody(atHome, adminapi.PutPolicy, maxSettingsBytes, d.putPolicy),
 		noBody(atHome, adminapi.DeletePolicy, d.remover(definitions.KindPolicy)),
 		noBody(slowAtHome, adminapi.ExportDefinitions, files.export),

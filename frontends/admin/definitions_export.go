@@ -95,7 +95,7 @@ func (d definitionFiles) exportUsers() (users []adminapi.User) {
 // exportPolicies raises orders where the precedence depends on the position in a configuration file. Imported policies
 // with equal orders are sorted by name.
 func (d definitionFiles) exportPolicies() []adminapi.Policy {
-	list := d.policies(nil)
+	list := d.shownPolicies()
 	for i := range list {
 		p := &list[i]
 		p.Source = nil

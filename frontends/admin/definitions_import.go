@@ -319,7 +319,10 @@ func (im *definitionsImport) planPolicies(ctx context.Context) error {
 			p.Order = apiPolicy(old).Order
 		}
 		op := policyOp(p)
-		if exists && bytes.Equal(op.Value, policyOp(apiPolicy(old)).Value) {
+		shown := exported[p.Name]
+		shown.Order = apiPolicy(old).Order
+		isStored := bytes.Equal(op.Value, policyOp(apiPolicy(old)).Value) || bytes.Equal(op.Value, policyOp(shown).Value)
+		if exists && isStored {
 			op.Value = old.Value
 		} else if err := im.queues.checkTargets(ctx, p, im.queues.listed); err != nil {
 			return im.text.locate(fmt.Sprint("/policies/", i), err)

@@ -2813,7 +2813,7 @@ components:
           example: 1MiB
           type: string
         overflow:
-          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other subscription. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other non-durable subscription. A limit on a durable subscription or persistent MQTT session must state it, and a general policy without it does not limit them. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
           enum:
           - reject
           - drop-oldest
@@ -2858,7 +2858,7 @@ components:
           example: 10s
           type: string
         retention_from:
-          description: "For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
+          description: "For a dead-letter queue: whether retention counts from the original send, or the end of its delay (the default if SQS creates the queue), or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
           enum:
           - send
           - arrival
@@ -3002,7 +3002,7 @@ components:
             minimum: 0
             type: integer
         overflow:
-          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other subscription. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          description: Policy when max_messages or max_size is reached. The default is reject for a queue, close for a non-durable subscription or temporary queue whose receiver acknowledges, and drop-oldest for any other non-durable subscription. A limit on a durable subscription or persistent MQTT session must state it, and a general policy without it does not limit them. The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
           enum:
           - reject
           - drop-oldest
@@ -3060,7 +3060,7 @@ components:
           nullable: true
           type: string
         retention_from:
-          description: "For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
+          description: "For a dead-letter queue: whether retention counts from the original send, or the end of its delay (the default if SQS creates the queue), or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
           enum:
           - send
           - arrival

@@ -47,12 +47,48 @@ func (d definitionsAPI) policies(changes []definitions.Entry) (list []adminapi.P
 	return list
 }
 
+// shownPolicies returns the stored policies as a client sees them, in order of precedence.
+func (d definitionsAPI) shownPolicies() []adminapi.Policy {
+	list := d.policies(nil)
+	stored := configPolicies(list)
+	for i := range list {
+		showOverflow(&list[i], stored)
+	}
+	return list
+}
+
+// shownPolicy is like shownPolicies for one entry.
+func (d definitionsAPI) shownPolicy(e definitions.Entry) adminapi.Policy {
+	p := apiPolicy(e)
+	showOverflow(&p, configPolicies(d.policies(nil)))
+	return p
+}
+
+// showOverflow states the overflow of a limit on durable subscriptions that an earlier release has stored without one. The
+// policy can then be edited, exported and imported.
+func showOverflow(p *adminapi.Policy, stored []configs.Policy) {
+	if queuesettings.DropsImplicitly(configPolicy(*p), stored) {
+		p.Settings["overflow"] = "drop-oldest"
+	}
+}
+
+func configPolicy(p adminapi.Policy) configs.Policy {
+	return configs.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Queue: p.Settings.Queue()}
+}
+
+func configPolicies(policies []adminapi.Policy) (list []configs.Policy) {
+	for _, p := range policies {
+		list = append(list, configPolicy(p))
+	}
+	return list
+}
+
 func (d definitionsAPI) listPolicies(_ *backend, r *http.Request) (adminapi.PolicyList, error) {
 	p, err := newPager[adminapi.Policy](r, maxDefinitions, "precedence", "name")
 	if err != nil {
 		return adminapi.PolicyList{}, err
 	}
-	for i, policy := range d.policies(nil) {
+	for i, policy := range d.shownPolicies() {
 		key := listKey{text: fmt.Sprintf("%06d", i)}
 		if p.sort == "name" {
 			key.text = policy.Name
@@ -113,11 +149,7 @@ func (a *backend) serveEstimate(
 }
 
 func (a *backend) compile(policies []adminapi.Policy) (settings.Policies, error) {
-	var list []configs.Policy
-	for _, p := range policies {
-		list = append(list, configs.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Queue: p.Settings.Queue()})
-	}
-	return queuesettings.CompilePolicies(list, a.setAttributes)
+	return queuesettings.CompilePolicies(configPolicies(policies), a.setAttributes)
 }
 
 // estimate adds up what all shards would discard.

@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 )
 
-// sessionQueueConfig returns the default settings of a persistent session's queue. It has no limit. If someone gives it
-// one, it drops its oldest messages instead of blocking publishers.
+// sessionQueueConfig returns the default settings of a persistent session's queue. It has no limit. A new limit must state
+// an overflow, so the default applies only to those that earlier releases have stored.
 func sessionQueueConfig() settings.QueueConfig {
 	q := settings.DefaultQueueConfig(settings.KindStandard)
 	q.Retention = 0

@@ -234,7 +234,7 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 				continue // an earlier policy takes precedence
 			}
 			inheritable := f.key == "sqs_attributes" || !f.isExplicit(c, defaults) // attributes are merged
-			if inheritable && p.supply(f, &q, c) {
+			if inheritable && !s.skipsLimit(p, f.key, &q, c) && p.supply(f, &q, c) {
 				supplied.Inherited = append(supplied.Inherited, p.inherited(f.key))
 			}
 		}

@@ -142,11 +142,11 @@ func (s Settings) NewConfigWithDefaults(
 	case s["priority"] == true:
 		c = settings.UnlimitedQueueConfig(settings.KindPriority)
 	}
-	if err := defaults.Apply(&c, setAttributes); err != nil {
+	if err := defaults.apply(&c, setAttributes); err != nil {
 		return c, err
 	}
 	c.SaveDefaults()
-	err := s.Apply(&c, setAttributes)
+	err := s.apply(&c, setAttributes) // an overflow among the defaults has been stated too
 	return c, err
 }
 
@@ -154,7 +154,16 @@ func (s Settings) NewConfigWithDefaults(
 // c may be partly updated.
 //
 // Apply does not check that values are within their limits. The engine does that when it stores c.
+// It does refuse to give a durable subscription a limit without an overflow.
 func (s Settings) Apply(c *settings.QueueConfig, setAttributes AttributeSetter) error {
+	old := *c
+	if err := s.apply(c, setAttributes); err != nil {
+		return err
+	}
+	return checkOwnOverflow(&old, c)
+}
+
+func (s Settings) apply(c *settings.QueueConfig, setAttributes AttributeSetter) error {
 	old := *c
 	fields := engineFields(c)
 	unsetKeys, _ := s[UnsetKey].([]string)

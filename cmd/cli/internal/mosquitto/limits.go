@@ -103,7 +103,11 @@ func (c *converter) convertConnectionLimits(open []*listener) {
 func (c *converter) convertQueueLimits() {
 	count := c.setup.global.get("max_queued_messages")
 	size := c.setup.global.get("max_queued_bytes")
-	session := configs.Queue{MaxMessages: new(int64(defaultQueuedMessages)), MaxSize: c.queueBytes(size)}
+	session := configs.Queue{
+		MaxMessages: new(int64(defaultQueuedMessages)),
+		MaxSize:     c.queueBytes(size),
+		Overflow:    "drop-oldest", // Mosquitto drops too, and never blocks a publisher
+	}
 	if count.present() {
 		session.MaxMessages = new(max(c.number(count), 0))
 	}
@@ -122,7 +126,6 @@ func (c *converter) convertQueueLimits() {
 		}
 	}
 	link := shared // a link's queue has no limits of its own
-	link.Overflow = "drop-oldest"
 
 	c.out.Config.Policies = append(c.out.Config.Policies,
 		configs.Policy{Match: "mqtt/#", ApplyTo: []string{"durable"}, Queue: session},

@@ -23,7 +23,7 @@ const edited = [
   { key: 'max_messages', flag: 'max-messages', label: 'Max messages', detail: 'A number, or unlimited.' },
   { key: 'max_size', flag: 'max-size', label: 'Max size', detail: 'Total size of all messages, such as 4GiB, or unlimited.' },
   { key: 'shards', flag: 'shards', label: 'Shards', detail: 'Either all, or shard numbers such as 0,2; empty: shard 0.', optional: true },
-  { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
+  { key: 'overflow', flag: 'overflow', label: 'Overflow behavior', options: [['', 'not set'], ['reject', 'reject new messages'], ['drop-oldest', 'drop the oldest messages']] },
   {
     key: 'content_dedup', flag: 'content-dedup', label: 'Content-based deduplication', options: [['false', 'off'], ['true', 'on']],
     detail: 'A message without a deduplication ID gets a hash of its body as the ID.',
@@ -59,7 +59,18 @@ const policyOf = (q, key) => entryFor(q.policies, key);
 // originOf returns "file", "explicit", "default" or "policy NAME".
 const originOf = (q, key) => (policyOf(q, key) ? `policy ${policyOf(q, key)}` : entryFor(q.origins, key) ?? '');
 
-function storedText({ effective_settings: settings }, key) {
+const isLimit = (key) => key === 'max_messages' || key === 'max_size';
+
+// mustChooseOverflow reports whether q is a subscription without limits, which needs an overflow along with its first one.
+function mustChooseOverflow(q) {
+  const { overflow, max_messages: count, max_size: size } = q.effective_settings;
+  const unlimited = [count, size].every((limit) => !limit || limit === 'unlimited');
+  return unlimited && overflow === 'drop-oldest' && originOf(q, 'overflow') === 'default';
+}
+
+function storedText(q, key) {
+  const settings = q.effective_settings;
+  if (key === 'overflow' && mustChooseOverflow(q)) return '';
   if (key === 'tags') return Object.entries(settings.tags ?? {}).map((t) => t.join('=')).sort().join('\n');
   return String(valueAt(settings, key) ?? (key === 'content_dedup' ? false : ''));
 }
@@ -91,10 +102,12 @@ function settingField(setting) {
 }
 
 // edit creates the form. Its update(q) shows the queue's current settings in the fields that the user has not edited.
-function edit({ name, kind }, app) {
+function edit({ name, kind, internal }, app) {
   const applies = { shards: !!app.node.ack, content_dedup: kind === 'fifo' };
   const fields = edited.filter((e) => applies[e.key] ?? true).map(settingField);
-  const changed = () => fields.filter((e) => e.isEdited() && (e.input.value || e.optional));
+  // A new limit on a subscription must state its overflow, so the one in the form goes with it.
+  const goesWithLimit = (e) => internal && e.key === 'overflow' && fields.some((f) => isLimit(f.key) && f.isEdited());
+  const changed = () => fields.filter((e) => (e.isEdited() || goesWithLimit(e)) && (e.input.value || e.optional));
   // Emptying a field removes the queue's own value, so that a policy or the default applies.
   const unset = () => fields.filter((e) => e.was && !e.input.value && !e.optional).map((e) => e.key);
   let latest; // the queue's version
