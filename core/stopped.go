@@ -25,6 +25,8 @@ type AccessChange struct {
 	// Disabled and Removed hold the new state of users, by name. Other users keep their state.
 	Disabled, Removed map[string]bool
 	RefusesAnonymous  bool // the change makes Users.RefusesAnonymous true
+	// IsOperator, if not nil, takes the place of Users.IsOperator.
+	IsOperator func(access.User) bool
 }
 
 // FindStopped lists the stored subscriptions, forwarding rules and redrive policies that a change would stop, wholly or
@@ -36,7 +38,10 @@ type AccessChange struct {
 // ACL, it may also read every delayed topic message, so ctx should have a deadline.
 func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect.Stopped, error) {
 	s := stoppedScan{engine: e, change: change}
-	err := e.walkRevocable(ctx, s.visitBinding, s.visitQueue)
+	err := e.visitWebhooks(s.visitWebhook)
+	if err == nil {
+		err = e.walkRevocable(ctx, s.visitBinding, s.visitQueue)
+	}
 	switch {
 	case err != nil:
 	case change != nil:

@@ -14,7 +14,8 @@ import (
 
 // Release 0.1.0 stored no user for what an anonymous client set up while there was no ACL, and none for what an operator set
 // up. Such a binding, subscription or rule is unattributed. Stopping it could lose an operator's messages, so it keeps
-// running, and is reported until an operator adopts or deletes it.
+// running, and is reported until an operator adopts or deletes it. Only a webhook pauses, because it may reach a stranger; see
+// Webhook.
 
 // findUnattributed lists the unattributed bindings, subscriptions and rules that anonymous clients could not create now.
 func (e *Engine) findUnattributed(ctx context.Context) (found inspect.Stopped, _ error) {

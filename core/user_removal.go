@@ -3,22 +3,26 @@ package core
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/record"
 )
 
 // A UserService is a [CallHandler] whose subscriptions have users. Its descriptions must not reveal secrets.
 type UserService interface {
-	// ReplaceUsers replaces each user of each subscription with the result of replace, and waits until that is durable. It
-	// deletes a webhook whose user becomes retired.
+	// ReplaceUsers replaces each user and operator of each subscription with the result of replace. Like the other changes, it
+	// waits until that is durable.
 	ReplaceUsers(ctx context.Context, replace func(access.User) access.User) error
-	// Webhooks describes the user's subscriptions that send messages out of the broker.
-	Webhooks(user string) []string
-	// Unattributed describes the subscriptions whose author is unknown, and which the client could not create.
+	// Webhooks returns the subscriptions that send messages out of the broker.
+	Webhooks() []Webhook
+	// DeleteWebhooks deletes the webhooks whose User has the given name.
+	DeleteWebhooks(ctx context.Context, user string) error
+	// TransferWebhooks implements [Engine.TransferWebhooks].
+	TransferWebhooks(ctx context.Context, operator string, to *access.User) error
+	// Unattributed describes the other subscriptions whose author is unknown, and which the client could not create.
 	Unattributed(*Client) []string
 }
 
@@ -35,29 +39,68 @@ func (e *Engine) userServices() (all []UserService, _ error) {
 	return all, nil
 }
 
-// Webhooks lists the subscriptions that [Engine.RetireUser] would delete.
-func (e *Engine) Webhooks(user string) (found inspect.Stopped, _ error) {
-	services, err := e.userServices()
-	for _, s := range services {
-		for _, description := range s.Webhooks(user) {
-			found.Add(description)
-		}
-	}
-	return found, err
-}
-
-// RetireUser keeps a later user with the same name from restarting what a removed user has set up. It deletes the user's
-// webhooks and schedules, and gives the other subscriptions, the bindings and the rules a user without permissions. It leaves
-// sessions and delayed messages, whose permissions are checked at delivery. Call it on the home shard.
+// RetireUser keeps a later user with the same name from restarting what a removed user has set up. It deletes the schedules
+// and webhooks that the user made as a client. It gives the other subscriptions, the bindings and the rules a user without
+// permissions, which pauses the webhooks that the user made as an operator. It leaves sessions and delayed messages, whose
+// permissions are checked at delivery. Call it on the home shard.
 func (e *Engine) RetireUser(ctx context.Context, user string) error {
 	defer e.ReauthorizeStored() // renews the list of what is stopped
+	services, errs := e.userServices()
+	for _, s := range services {
+		errs = errors.Join(errs, s.DeleteWebhooks(ctx, user))
+	}
 	err := e.replaceUsers(ctx, func(u access.User) access.User {
 		if u.Name == user {
 			return u.Retire()
 		}
 		return u
 	})
-	return errors.Join(err, e.actAs(access.User{Name: user}).RemoveSchedules(ctx))
+	return errors.Join(errs, err, e.actAs(access.User{Name: user}).RemoveSchedules(ctx))
+}
+
+// RetireNames is like RetireUser for listed users whose names now belong to others. Nobody has confirmed that, so it deletes
+// nothing, and [Engine.Adopt] can undo it. The names must be sorted. It returns those that had set something up.
+func (e *Engine) RetireNames(ctx context.Context, users []string) ([]string, error) {
+	found := map[string]bool{}
+	err := e.replaceUsersAndSchedules(ctx, users, func(u access.User) access.User {
+		if _, retires := slices.BinarySearch(users, u.Name); !retires || !u.Listed {
+			return u
+		}
+		found[u.Name] = true
+		return u.Retire()
+	})
+	return slices.Sorted(maps.Keys(found)), err
+}
+
+// Adopt gives a listed user what the retired users with that name have set up, and reports whether there was anything. It
+// then runs with that user's permissions. Call Adopt on the home shard.
+func (e *Engine) Adopt(ctx context.Context, user string) (found bool, _ error) {
+	adopter := access.User{Name: user, Listed: true}
+	err := e.replaceUsersAndSchedules(ctx, []string{user}, func(u access.User) access.User {
+		if !u.Equal(adopter.Retire()) {
+			return u
+		}
+		found = true
+		return adopter
+	})
+	return found, err
+}
+
+// replaceUsersAndSchedules is like replaceUsers, and also covers the schedules and the delayed topic messages that are stored
+// under the given names.
+func (e *Engine) replaceUsersAndSchedules(
+	ctx context.Context, users []string, replace func(access.User) access.User,
+) error {
+	defer e.ReauthorizeStored()
+	errs := e.replaceUsers(ctx, replace)
+	for _, user := range users {
+		for _, base := range []string{repeatQueue, scheduleQueue} {
+			if err := e.replaceSenders(ctx, userQueueName(base, user), replace); !errors.Is(err, ErrNoQueue) {
+				errs = errors.Join(errs, err)
+			}
+		}
+	}
+	return errs
 }
 
 // ActsFor reports whether [Engine.RetireUser] would change anything.

@@ -24,15 +24,18 @@ type Users interface {
 	// Disabled reports whether an operator has disabled a user. The broker then stops acting for the user, but keeps
 	// the user's messages. The engine does not close the user's connections.
 	Disabled(name string) bool
+	// IsOperator reports whether a user of the admin API may still read messages there. The user's webhooks pause otherwise.
+	IsOperator(access.User) bool
 }
 
 // noUsers is the default of Options.Users.
 type noUsers struct{}
 
-func (noUsers) ACL() *access.Policy    { return nil }
-func (noUsers) Quotas() *quota.Policy  { return nil }
-func (noUsers) Authenticates() bool    { return false }
-func (noUsers) RefusesAnonymous() bool { return false }
-func (noUsers) Listed(string) bool     { return false }
-func (noUsers) Removed(string) bool    { return false }
-func (noUsers) Disabled(string) bool   { return false }
+func (noUsers) ACL() *access.Policy         { return nil }
+func (noUsers) Quotas() *quota.Policy       { return nil }
+func (noUsers) Authenticates() bool         { return false }
+func (noUsers) RefusesAnonymous() bool      { return false }
+func (noUsers) Listed(string) bool          { return false }
+func (noUsers) Removed(string) bool         { return false }
+func (noUsers) Disabled(string) bool        { return false }
+func (noUsers) IsOperator(access.User) bool { return true }

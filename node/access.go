@@ -31,6 +31,7 @@ type accessState struct {
 	mu          sync.Mutex               // held during a change
 	admin       configs.Admin            // the node's own settings
 	credentials map[definitions.Key]bool // the users and access keys that are in effect
+	reused      int                      // the number of reused names at the last change
 }
 
 // recheck collects what a change has made out of date.
@@ -53,6 +54,9 @@ func (a *accessState) enforces(kind definitions.Kind) bool {
 
 // Disabled implements core.Users.
 func (a *accessState) Disabled(user string) bool {
+	if a.node.definitions.Reused(user) {
+		return true // until the former user is retired
+	}
 	names := a.disabled.Load()
 	return names != nil && names.Get(user) != nil
 }
@@ -113,6 +117,9 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	a.setPermissions(byKind[definitions.KindPermission], &due)
 	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
 	a.setRoles(byKind[definitions.KindRole])
+	reused := n.definitions.CountReused()
+	due.stored = due.stored || byKind[definitions.KindRole] != nil || reused != a.reused
+	a.reused = reused
 	for _, kind := range credentialKinds {
 		a.putCredentials(kind, byKind[kind], &due)
 	}
@@ -271,6 +278,9 @@ func (a *accessState) setAdmin(c configs.Admin) {
 	defer a.mu.Unlock()
 	a.admin = c
 	a.node.admin.SetAccess(a.admin)
+	if c.AuthRequired() {
+		a.node.definitions.SetExternal(definitions.KindRole)
+	}
 	if len(c.Tokens) > 0 || c.OIDC.Enabled() {
 		a.setRoles([]definitions.Entry{})
 	}

@@ -203,7 +203,7 @@ func (p *accessPlan) restrictedSections() (shared []string, restricts bool) {
 	return shared, restricts
 }
 
-// userChanges returns the plan as the engine needs it, and whether it disables or removes a user, or refuses anonymous ones.
+// userChanges returns the plan as the engine needs it, and whether it may take access from a user, or refuses anonymous ones.
 func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 	change = &core.AccessChange{ACL: p.acl, Disabled: map[string]bool{}, Removed: map[string]bool{}}
 	for _, e := range p.byKind[definitions.KindDisabled] {
@@ -223,7 +223,8 @@ func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 		}
 	}
 	change.RefusesAnonymous = p.secures() && len(p.current.node.openListeners()) == 0
-	revokes = p.added[definitions.KindDisabled] || change.RefusesAnonymous
+	change.IsOperator = p.isOperator
+	revokes = p.added[definitions.KindDisabled] || change.RefusesAnonymous || p.changesRoles()
 	listsUsers := p.current.listsUsers()
 	for name, gained := range gainedKeys {
 		change.Removed[name] = listsUsers && !p.has(definitions.KindUser, name) && keys.count(name)+gained <= 0

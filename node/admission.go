@@ -79,9 +79,10 @@ func (a *admission) recordSecured(path string) {
 	d := a.node.definitions
 	d.Subscribe(func([]definitions.Entry) {
 		var err error
+		secured := d.HasExternal(definitions.KindUser) && !a.node.config.Dev
 		switch {
 		case saved:
-		case slices.ContainsFunc(a.node.securingKinds(), d.Enforced):
+		case slices.ContainsFunc(a.node.securingKinds(), d.Enforced), secured:
 			err = fsync.ReplaceFile(path, nil)
 			saved = err == nil
 		case a.unknown && d.Seeded():

@@ -94,14 +94,18 @@ func (t *localToken) write(storage configs.Storage, secret string) (path string,
 // administrator that the first credential adds does not count, because its password may have reached nobody.
 func (n *Node) lacksAdmin() bool {
 	settings := n.access.adminSettings()
-	if n.config.Dev || hasAdminToken(settings) {
+	if hasAdminToken(settings) {
+		return false
+	}
+	omitted := n.definitions.Omitted(definitions.KindRole) // the settings with the admin logins are missing
+	if n.config.Dev && !omitted {
 		return false
 	}
 	if n.config.Clustered() && !n.definitions.Seeded() {
 		// Without a quorum, this can last, and only a token can then be checked.
 		return n.access.secured.Load() || n.admission.securesAdmin
 	}
-	if !n.access.secured.Load() {
+	if !n.access.secured.Load() && !omitted {
 		return false
 	}
 	return !n.access.plan(nil).hasAdminUser(definitions.IsFirstAdmin)

@@ -225,6 +225,9 @@ func (n *Node) open() (err error) {
 	if n.access.Authenticates() {
 		n.access.secure()
 	}
+	if n.hasExternalLogins() {
+		n.definitions.SetExternal(definitions.KindUser)
+	}
 	n.access.setAdmin(n.config.Admin)
 	n.definitions.Subscribe(n.access.apply)
 	n.syncFiles()

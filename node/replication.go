@@ -39,6 +39,7 @@ const (
 func (n *Node) openDefinitions() (err error) {
 	c := n.config
 	o := definitions.Options{Logger: n.log, Audit: n.auditDefinition, Admit: n.policies.admit, Now: n.now}
+	o.Retire = n.retireFormerHolders
 	switch {
 	case c.Clustered():
 		n.toWriter = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -175,6 +175,13 @@ func (s *store) SetQuorumFull(full bool) {
 
 func (s *store) setEngine(engine *core.Engine) { s.update(func() { s.engine = engine }) }
 
+// currentEngine returns the engine of the term that is starting or running, or nil.
+func (s *store) currentEngine() *core.Engine {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.engine
+}
+
 func (s *store) SetLogFull(err error) { s.update(func() { s.logFull = err }) }
 
 func (s *store) setMemoryFull(err error) { s.update(func() { s.memoryFull = err }) }

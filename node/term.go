@@ -91,6 +91,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	if err != nil {
 		return nil, errors.Join(err, t.close())
 	}
+	n.admitReusedNames(ctx)
+	n.warnOfOmittedChecks()
 	t.preparePlugins(ctx)
 	return t, nil
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/internal/definitions"
 )
 
 const (
@@ -26,8 +27,7 @@ type webhook struct {
 	accepted atomic.Int64
 }
 
-// subscribeAnonymously creates the topic "news" with a webhook.
-func subscribeAnonymously(t *testing.T, n *broker.Node) *webhook {
+func newWebhook(t *testing.T, n *broker.Node) *webhook {
 	t.Helper()
 	h := new(webhook)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -45,6 +45,13 @@ func subscribeAnonymously(t *testing.T, n *broker.Node) *webhook {
 	}))
 	t.Cleanup(server.Close)
 	h.url = server.URL
+	return h
+}
+
+// subscribeAnonymously creates the topic "news" with a webhook.
+func subscribeAnonymously(t *testing.T, n *broker.Node) *webhook {
+	t.Helper()
+	h := newWebhook(t, n)
 	policy := url.QueryEscape(`{"healthyRetryPolicy": {"minDelayTarget": 1, "maxDelayTarget": 1, "numRetries": 100}}`)
 	postAWS(t, n, 200, snsRequest+"CreateTopic&Name=news", "")
 	postAWS(t, n, 200, snsRequest+"Subscribe&Protocol=http&Endpoint="+h.url+
@@ -116,13 +123,54 @@ func TestWebhookWithoutAnOwnerIsListedUntilAnEditedExportAdoptsIt(t *testing.T) 
 	changeDefinitions(t, n, "definitions", `{"version": 1, "plugins": {"sns": [{"name": "news", "subscriptions": [
 		{"protocol": "http", "endpoint": "`+server.URL+`", "no_owner": true}]}]}}`)
 	changeDefinitions(t, n, "access-keys", `{"id": "app"}`)
-	awaitAdmin(t, n, "/api/v1/overview", 200, `"unattributed":["the webhook`)
+	awaitAdmin(t, n, "/api/v1/overview", 200, `"stopped":["the webhook`)
 
 	const mark = `,"no_owner":true`
 	reimport(t, n, mark, mark)
 	reimport(t, n, mark, "")
 	eventually(t, "the webhook is adopted", func() bool {
 		_, overview := callAdmin(t, n, "GET", "/api/v1/overview", "")
-		return !strings.Contains(overview, "unattributed")
+		return !strings.Contains(overview, `"stopped"`)
 	})
+}
+
+// An operator's webhook from release 0.2.0 names no operator, like one that a client of an open admin API has subscribed.
+func TestWebhookWithoutAnOwnerPausesWhenAnonymousClientsLoseAccess(t *testing.T) {
+	for name, restrict := range map[string]definitions.Op{
+		"a key":  keyOp("app", "secret"),
+		"an ACL": rulesOp("anonymous", "topic write #"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			n := run(t, broker.Data(dir), broker.Set("sns.allowed_endpoints", "127.0.0.1"))
+			unowned := newWebhook(t, n)
+			operators := newWebhook(t, n)
+			changeDefinitions(t, n, "definitions", `{"version": 1, "plugins": {"sns": [{"name": "news", "subscriptions": [
+				{"protocol": "http", "endpoint": "`+unowned.url+`", "no_owner": true},
+				{"protocol": "http", "endpoint": "`+operators.url+`"}]}]}}`)
+			eventually(t, "both are confirmed", func() bool {
+				_, topics := callAdmin(t, n, "GET", snsTopics, "")
+				return strings.Count(topics, `"confirmed"`) == 2
+			})
+			publish := func() {
+				callAdmin(t, n, "POST", "/api/v1/topics/messages", `{"topic": "sns/news", "messages": [{"body": "x"}]}`)
+			}
+			publish()
+			eventually(t, "both run", func() bool { return unowned.accepted.Load() == 1 && operators.accepted.Load() == 1 })
+
+			applyOps(t, n, restrict)
+			noError(t, n.Close())
+			n = run(t, broker.Data(dir), broker.Set("sns.allowed_endpoints", "127.0.0.1"))
+			publish()
+			awaitAdmin(t, n, snsTopics, 200, "paused: an anonymous client may have")
+			awaitAdmin(t, n, "/api/v1/overview", 200, `(no owner)"]`)
+			eventually(t, "the operator's webhook runs", func() bool { return operators.accepted.Load() == 2 })
+			if unowned.accepted.Load() != 1 {
+				t.Error("the webhook without an owner is still called")
+			}
+
+			callAdmin(t, n, "POST", snsTopics+"/news/subscriptions", `{"url": "`+unowned.url+`"}`)
+			eventually(t, "the adopted webhook gets the waiting message", func() bool { return unowned.accepted.Load() == 2 })
+		})
+	}
 }

@@ -144,6 +144,7 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"ReadableSelector":   func() bool { return c.ReadableSelector("#") != nil },
 		"RefusedAsAnonymous": func() bool { return !c.RefusedAsAnonymous() },
 		"User":               func() bool { return c.User().Name == "ann" },
+		"WebhookPause":       func() bool { return c.WebhookPause(core.Webhook{User: c.User()}) == "" },
 
 		// Methods that report the broker's configuration, clock or progress.
 		"ApplyVirtualDefaults": func() bool {

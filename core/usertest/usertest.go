@@ -57,3 +57,6 @@ func (u *Users) Removed(name string) bool {
 
 // Disabled implements core.Users.
 func (u *Users) Disabled(name string) bool { return u.IsDisabled != nil && u.IsDisabled(name) }
+
+// IsOperator implements core.Users.
+func (*Users) IsOperator(access.User) bool { return true }

@@ -234,7 +234,7 @@ var events = []struct {
 var otherOperations = map[string]string{
 	"chooses a destination, or ends the work": `startTask cancelTask deleteBinding deleteQueue deleteSession putSchedule deleteSchedule
 		StartMessageMoveTask CancelMessageMoveTask DeleteQueue Subscribe ConfirmSubscription Unsubscribe DeleteTopic`,
-	"grants or revokes access": `createUser updateUser deleteUser disableUser enableUser createAccessKey deleteAccessKey
+	"grants or revokes access": `createUser updateUser deleteUser disableUser enableUser adoptForUser createAccessKey deleteAccessKey
 		putPermission deletePermission putQuota deleteQuota applyDefinitions`,
 	"concerns only messages": `sendMessages importMessages receiveMessages settleMessages publishMessages deleteRetainedMessages
 		SendMessage SendMessageBatch ReceiveMessage DeleteMessage DeleteMessageBatch ChangeMessageVisibility

@@ -16,10 +16,12 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/internal/awswire"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -153,8 +155,20 @@ func (s *Server) guard(rt route) http.Handler {
 			allowed := func() bool { return s.access.callerRole(c) >= rt.Role }
 			r.Body = &revocableBody{ReadCloser: r.Body, allowed: allowed}
 		}
+		if isUser && !readOnly(r) {
+			r = r.WithContext(access.WithOperator(r.Context(), s.operatorOf(c.principal)))
+		}
 		s.serveAudited(w, r, rt)
 	})
+}
+
+// operatorOf returns the identity under which the broker remembers who has subscribed a webhook.
+func (s *Server) operatorOf(p principal) access.User {
+	u := access.User{Name: p.Name, Groups: p.Groups}
+	if d := s.options.Definitions; d != nil {
+		_, u.Listed = d.Get(definitions.KindUser, p.Name)
+	}
+	return u
 }
 
 // revocableBody is a request body that fails with errRevoked if its sender loses access before all of it has arrived.

@@ -77,6 +77,7 @@ func (s *Server) definitionRoutes() []route {
 		noBody(atHome, adminapi.DeleteUser, d.deleteUser),
 		noBody(around(atHome, s.refuseTokenName), adminapi.DisableUser, d.disableUser),
 		noBody(atHome, adminapi.EnableUser, d.enableUser),
+		noBody(atHome, adminapi.AdoptForUser, d.adoptForUser),
 		noBody(atHome, adminapi.ListAccessKeys, d.listAccessKeys),
 		withBody(atHome, adminapi.CreateAccessKey, maxSettingsBytes, d.createAccessKey),
 		noBody(atHome, adminapi.DeleteAccessKey, d.remover(definitions.KindAccessKey)),

@@ -8990,7 +8990,7 @@ paths:
       x-required-role: admin
   /api/v1/users/{name}:
     delete:
-      description: Deny rules, quotas and queued messages remain, because other credentials can have the same name. The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working. Requires the admin role.
+      description: Deny rules, quotas and queued messages remain, because other credentials can have the same name. The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working. The webhooks that the user has subscribed through the admin API are not deleted, but paused. Requires the admin role.
       operationId: deleteUser
       parameters:
       - description: Only validate the change and report its discards and effects.
@@ -9011,6 +9011,12 @@ paths:
         schema:
           pattern: ^[0-9]+$
           type: string
+      - description: Keep the webhooks running that the user has subscribed through the admin API. They become yours.
+        in: query
+        name: keep_webhooks
+        schema:
+          default: false
+          type: boolean
       - description: "The value of {name}, if the path has - in its place."
         in: query
         name: path_name
@@ -9150,6 +9156,43 @@ paths:
         "503":
           $ref: "#/components/responses/Unavailable"
       summary: Change a user's password or role
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/users/{name}/adopt:
+    parameters:
+    - description: A user name.
+      example: lamp-7
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    post:
+      description: Their subscriptions, webhooks, bindings, rules, schedules and delayed topic messages stay stopped when a removed name returns with another secret. This restarts them with the permissions of the present user. Requires the admin role.
+      operationId: adoptForUser
+      parameters:
+      - description: "The value of {name}, if the path has - in its place."
+        in: query
+        name: path_name
+        schema:
+          type: string
+      responses:
+        "204":
+          description: They belong to the user.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Give a user what former users with the same name have set up
       tags:
       - definitions
       x-required-role: admin

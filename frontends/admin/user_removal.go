@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // deleteUser removes a user's credentials, and whatever a later user with the same name would inherit or restart. Deny rules
@@ -22,7 +26,11 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applie
 		return adminapi.Applied{}, err
 	}
 	ops = append(ops, grants.ops...)
-	webhooks, err := a.engine.Webhooks(u.Name)
+	keepsWebhooks, err := queryFlag(r, "keep_webhooks")
+	if err != nil {
+		return adminapi.Applied{}, err
+	}
+	deleted, ofOperator, err := a.engine.Webhooks(u.Name)
 	if err != nil {
 		return adminapi.Applied{}, err
 	}
@@ -37,7 +45,11 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applie
 	if disables {
 		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 	}
-	d.enforcer = knownEffects{d.enforcer, append(effects, webhooks.Lines("the change deletes ")...), scans}
+	effects = append(effects, deleted.Lines("the change deletes ")...)
+	if !keepsWebhooks {
+		effects = append(effects, pauseEffects(u.Name, ofOperator)...)
+	}
+	d.enforcer = knownEffects{d.enforcer, u.Name, effects, scans}
 	out, err := d.changeUser(a, r, u.Name, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return adminapi.Applied{}, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'",
@@ -54,15 +66,55 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applie
 	if disables {
 		out.Warnings = append(out.Warnings, "this name is now disabled; to use it again, run 'broker user enable'")
 	}
+	if keepsWebhooks {
+		out.Warnings = append(out.Warnings, ofOperator.Lines("the change keeps ")...)
+	}
 	if callerOf(r).dryRun {
 		return out, nil
 	}
 	// This comes last, because the user could set up more until the removal had closed their connections.
-	if err := a.engine.RetireUser(context.WithoutCancel(r.Context()), u.Name); err != nil {
+	if err := a.retireUser(context.WithoutCancel(r.Context()), u.Name, keepsWebhooks); err != nil {
 		return out, fmt.Errorf("the user is removed, but a new user with this name could restart its subscriptions; "+
 			"repeat the request: %w", err)
 	}
 	return out, nil
+}
+
+// pauseEffects describes what the removal of an operator does to that operator's webhooks.
+func pauseEffects(operator string, webhooks inspect.Stopped) []string {
+	if webhooks.Total == 0 {
+		return nil
+	}
+	return append(webhooks.Lines("the change pauses "), "the messages of paused webhooks wait until you run "+
+		printable.Hint("broker", "sns", "resume", "--user", operator)+
+		"; to keep the webhooks running instead, use --keep-webhooks (keep_webhooks=true)")
+}
+
+// retireUser stops what a removed user has set up. With keepsWebhooks, the caller takes over the user's webhooks as an operator.
+func (a *backend) retireUser(ctx context.Context, user string, keepsWebhooks bool) error {
+	if keepsWebhooks {
+		successor := access.OperatorOf(ctx)
+		if successor != nil && successor.Name == user {
+			successor = nil
+		}
+		if err := a.engine.TransferWebhooks(ctx, user, successor); err != nil {
+			return err
+		}
+	}
+	return a.engine.RetireUser(ctx, user)
+}
+
+// adoptForUser restarts what former users with the same name have set up.
+func (d definitionsAPI) adoptForUser(a *backend, r *http.Request) (adminapi.None, error) {
+	name := r.PathValue("name")
+	if !d.has(definitions.KindUser, name) && len(d.keysOf(name)) == 0 {
+		return nil, fmt.Errorf("password or access key of user %.200q: %w", name, definitions.ErrNotFound)
+	}
+	found, err := a.engine.Adopt(context.WithoutCancel(r.Context()), name)
+	if err == nil && !found {
+		err = fmt.Errorf("subscriptions, rules or schedules of a former user %.200q: %w", name, definitions.ErrNotFound)
+	}
+	return nil, err
 }
 
 // credentialRemovals returns the ops that remove a user's password and access keys. They fail with ErrNotFound unless the name
@@ -158,6 +210,7 @@ func (d definitionsAPI) removalEffects(ctx context.Context, user string, ops []d
 // knownEffects is the Enforcer for the removal of a user, with effects that have been found already.
 type knownEffects struct {
 	Enforcer
+	user     string
 	effects  []string
 	complete bool // there are no others, which saves a scan of all queues
 }
@@ -168,5 +221,7 @@ func (k knownEffects) Effects(ctx context.Context, changes []definitions.Entry) 
 	}
 	// The changed permissions concern only the user, whose name is disabled.
 	isPermission := func(e definitions.Entry) bool { return e.Kind == definitions.KindPermission }
-	return append(k.Enforcer.Effects(ctx, slices.DeleteFunc(slices.Clone(changes), isPermission)), k.effects...)
+	others := k.Enforcer.Effects(ctx, slices.DeleteFunc(slices.Clone(changes), isPermission))
+	isOwnWebhook := func(effect string) bool { return strings.HasSuffix(effect, core.OperatorSuffix(k.user)) }
+	return append(slices.DeleteFunc(others, isOwnWebhook), k.effects...)
 }

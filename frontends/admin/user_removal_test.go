@@ -37,6 +37,12 @@ func TestNewUserDoesNotRestartTheWorkOfARemovedOne(t *testing.T) {
 	n.do(200, `POST topics/messages {"topic":"news/a","messages":[{"body":"x"}]}`)
 	n.do(200, "GET queues/feed", `"messages":0`)
 	n.do(200, "GET queues/billing", `"messages":1`)
+
+	n.do(404, "POST users/nobody/adopt")
+	n.do(204, "POST users/ann/adopt")
+	n.do(404, "POST users/ann/adopt")
+	n.do(200, `POST topics/messages {"topic":"news/a","messages":[{"body":"x"}]}`)
+	n.do(200, "GET queues/feed", `"messages":1`)
 }
 
 func TestRemovingAUserDeletesGrantsAndKeepsDenyRules(t *testing.T) {

@@ -51,6 +51,7 @@ func (p *Plugin) addAdminRoutes() {
 	change("POST /topics/{topic}/subscriptions", "subscription.create", (*adminRequest).addSubscription)
 	change("PUT /topics/{topic}/subscriptions/{id}", "subscription.configure", (*adminRequest).putSubscription)
 	change("DELETE /topics/{topic}/subscriptions/{id}", "subscription.delete", (*adminRequest).removeSubscription)
+	change("POST /topics/{topic}/subscriptions/{id}/resume", "subscription.resume", (*adminRequest).resumeSubscription)
 	p.host.Admin("GET /topics", plugins.StatusRoute{Handler: p.statusHandler((*service).serveTopics)})
 	p.host.Admin("GET /topics/{topic}/subscriptions",
 		plugins.StatusRoute{Handler: p.statusHandler((*service).serveSubscriptions)})
@@ -246,6 +247,9 @@ func (a *adminRequest) addSubscription() (any, error) {
 			return err
 		}
 		err := subscribe(r)
+		if same := t.find(&want); err == nil && r.pauseReason(same) != "" {
+			err = a.adopt(same)
+		}
 		sub = t.find(&want)
 		return err
 	})

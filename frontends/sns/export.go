@@ -37,6 +37,9 @@ type exportedSubscription struct {
 	DeadLetterUser  *access.User      `json:"dead_letter_user,omitzero"` // if another user has chosen the dead-letter queue
 	// NoOwner means that the author is unknown. It keeps an import of an unedited export from adopting the subscription.
 	NoOwner bool `json:"no_owner,omitzero"`
+	// RemovedOperator is the removed operator of a webhook, which an import keeps paused. Whoever imports any other webhook
+	// without a user becomes its operator.
+	RemovedOperator *access.User `json:"removed_operator,omitzero"`
 	// UserIsKey is ignored. Older exports have it.
 	UserIsKey bool `json:"user_is_key,omitzero"`
 }
@@ -45,6 +48,9 @@ func (s *subscription) exported() exportedSubscription {
 	e := exportedSubscription{
 		Protocol: s.Protocol, Endpoint: s.shownEndpoint(), Attributes: maps.Clone(s.Attributes),
 		DeadLetterQueue: s.deadLetterQueue, User: s.User, DeadLetterUser: s.DeadLetterUser, NoOwner: s.unattributed(),
+	}
+	if operator := s.webhook().Operator; operator != nil && operator.Retired() {
+		e.RemovedOperator = operator
 	}
 	delete(e.Attributes, attrRedrivePolicy)
 	if s.Protocol == protocolSQS {
@@ -68,6 +74,7 @@ func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subsc
 		User:           e.User,
 		DeadLetterUser: e.DeadLetterUser,
 		Imported:       !e.NoOwner,
+		Operator:       e.RemovedOperator,
 	}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("", "sqs", e.Endpoint)
@@ -237,6 +244,9 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 	case old == nil || old.State == stateDeleted:
 		r := sub.subscriptionRecord
 		r.URLBase = im.ownURL()
+		if r.User == nil && r.Imported && r.Operator == nil {
+			r.setOperator(access.OperatorOf(ctx))
+		}
 		if old != nil {
 			r.ID = old.ID
 		}
@@ -250,7 +260,7 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 		r.User = nil
 		r.Attributes = sub.Attributes
 		r.DeadLetterUser = sub.DeadLetterUser
-		r.Imported = true
+		r.setOperator(access.OperatorOf(ctx))
 		im.add("adopt "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
 	case old.exported().sameSettings(sub.exported()):
 	case old.Declared:

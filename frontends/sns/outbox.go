@@ -193,15 +193,12 @@ func (r *outboxRunner) deliver(
 	client := r.clientOf(sub.User)
 	settlement := core.Settlement{Receipt: d.Receipt}
 	isNotice := len(d.Topic) == 0
+	paused := r.pauseReason(sub)
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
 		client.Discards().AddInQueue(discard.SubscriptionEnded, sub.queue, 1)
-	case client.Disabled(), client.RefusedAsAnonymous():
-		reason := "paused: the user is disabled"
-		if client.RefusedAsAnonymous() {
-			reason = "paused: an anonymous client subscribed, and the broker now requires a login"
-		}
-		sub.outbox.lastError.Store(&deliveryError{reason, time.Now()})
+	case paused != "":
+		sub.outbox.lastError.Store(&deliveryError{"paused: " + paused, time.Now()})
 		wait.For(ctx.Done(), time.Second)
 		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):

@@ -402,7 +402,7 @@ func TestQueueEnvelopesAreSignedOnlyOnRequest(t *testing.T) {
 func TestSubscriptionWhoseQueueShowsItsIDKeepsItsMessagesAndNeedsAToken(t *testing.T) {
 	withEndpoint(t, func(b *broker, e *endpoint, topic string) {
 		const id = "01900000-0000-7000-8000-000000000001"
-		const record = `{"id":"` + id + `","topic":"t","protocol":"http","endpoint":"` + endpointURL + `","url_base":"http://broker.test","state":"confirmed"}`
+		const record = `{"id":"` + id + `","topic":"t","protocol":"http","endpoint":"` + endpointURL + `","url_base":"http://broker.test","state":"confirmed","imported":true}`
 		synctest.Wait() // for the first sweep
 		b.ok(declareOutbox(b.t.Context(), b.client, "sns/http/"+id))
 		tx := b.client.Begin()

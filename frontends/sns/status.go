@@ -54,6 +54,8 @@ type SubscriptionStatus struct {
 	Endpoint          string `json:"endpoint"`
 	State             string `json:"state"` // pending, confirmed or deleted
 	User              string `json:"user,omitzero"`
+	Operator          string `json:"operator,omitzero"` // the user of the admin API who subscribed a URL
+	Paused            string `json:"paused,omitzero"`   // why the messages for a URL wait
 	Declared          bool   `json:"declared,omitzero"`
 	Raw               bool   `json:"raw"`
 	FilterPolicy      string `json:"filter_policy,omitzero"`
@@ -213,11 +215,15 @@ func (s *service) status(ctx context.Context, sub *subscription) SubscriptionSta
 		Endpoint:          sub.loggedEndpoint(),
 		State:             sub.State,
 		User:              sub.userName(),
+		Paused:            s.pauseReason(sub),
 		Declared:          s.declaresSubscription(sub),
 		Raw:               sub.raw,
 		FilterPolicy:      sub.Attributes[attrFilterPolicy],
 		FilterPolicyScope: sub.Attributes[attrFilterScope],
 		DeadLetterQueue:   sub.deadLetterQueue,
+	}
+	if operator := sub.webhook().Operator; operator != nil {
+		status.Operator = operator.Name
 	}
 	if sub.State == stateConfirmed && sub.ConfirmedAt != 0 {
 		status.ConfirmedAt = time.UnixMilli(sub.ConfirmedAt).UTC()

@@ -78,6 +78,8 @@ type subscriptionRecord struct {
 	// Imported means that an operator has imported or added the subscription. Without it, Declared or User, its author is
 	// unknown.
 	Imported bool `json:"imported,omitzero"`
+	// Operator is that operator, for a webhook; see core.Webhook. Older records lack it.
+	Operator *access.User `json:"operator,omitzero"`
 	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
@@ -432,7 +434,10 @@ func subscribe(r *request) error {
 		}
 		fallthrough
 	case old == nil || old.State == stateDeleted:
-		record.Imported = record.User == nil
+		record.Imported = false
+		if record.User == nil {
+			record.setOperator(access.OperatorOf(r.ctx))
+		}
 		if err := r.service.subscribe(r.ctx, r.caller, &record); err != nil {
 			return overLimit("SubscriptionLimitExceeded", err)
 		}

@@ -2,7 +2,6 @@ package sns
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -39,63 +38,42 @@ func (r *subscriptionRecord) adopts(old *subscription) bool {
 	return ownerless && r.Imported && r.User == nil
 }
 
-// Webhooks implements [core.UserService].
-func (s *service) Webhooks(user string) (found []string) {
-	for _, sub := range s.allSubscriptions() {
-		if sub.isHTTP() && sub.User != nil && sub.User.Name == user {
-			found = append(found, sub.describe())
-		}
-	}
-	return found
-}
-
 // Unattributed implements [core.UserService].
 func (s *service) Unattributed(c *core.Client) (found []string) {
 	for _, sub := range s.allSubscriptions() {
-		if !sub.unattributed() {
+		if !sub.unattributed() || sub.isHTTP() {
 			continue
 		}
 		err := c.Check(core.OnTopic(access.Read, prefix+sub.Topic))
 		if err == nil && sub.Protocol == protocolSQS {
 			err = c.Check(core.OnQueue(access.Write, sub.queue))
 		}
-		refused := sub.isHTTP() && c.RefusedAsAnonymous()
-		if err != nil || refused {
+		if err != nil {
 			found = append(found, sub.describe())
 		}
 	}
 	return found
 }
 
-// ReplaceUsers implements [core.UserService]. It releases the lock between subscriptions, to let requests run.
-func (s *service) ReplaceUsers(ctx context.Context, replace func(access.User) access.User) (errs error) {
-	for _, sub := range s.allSubscriptions() {
-		errs = errors.Join(errs, s.replaceUsersOf(ctx, sub.ID, replace))
-	}
-	return errors.Join(errs, awaitChanges(ctx, s.broker))
-}
-
-func (s *service) replaceUsersOf(ctx context.Context, id string, replace func(access.User) access.User) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	sub := s.subscriptions[id]
-	if sub == nil {
-		return nil
-	}
+// ReplaceUsers implements [core.UserService].
+func (s *service) ReplaceUsers(ctx context.Context, replace func(access.User) access.User) error {
 	replaced := func(u *access.User) *access.User {
 		if u == nil || replace(*u).Equal(*u) {
 			return u
 		}
 		return new(replace(*u))
 	}
-	r := sub.subscriptionRecord
-	r.User = replaced(r.User)
-	r.DeadLetterUser = replaced(r.DeadLetterUser)
-	switch {
-	case r.User == sub.User && r.DeadLetterUser == sub.DeadLetterUser:
-		return nil
-	case r.isHTTP() && r.User != nil && r.User.Retired():
-		return s.deleteSubscription(ctx, s.broker, sub)
-	}
-	return s.saveSubscription(ctx, s.broker, r, "")
+	return s.editSubscriptions(ctx, func(sub *subscription) error {
+		r := sub.subscriptionRecord
+		r.User = replaced(r.User)
+		r.DeadLetterUser = replaced(r.DeadLetterUser)
+		// An operator is listed only by a password, so an access key must not change that flag.
+		if next := replaced(r.Operator); next != nil && next.Name != r.Operator.Name {
+			r.Operator = next
+		}
+		if r.User == sub.User && r.DeadLetterUser == sub.DeadLetterUser && r.Operator == sub.Operator {
+			return nil
+		}
+		return s.saveSubscription(ctx, s.broker, r, "")
+	})
 }

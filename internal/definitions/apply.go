@@ -29,6 +29,9 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 		}
 		return s.commit(ctx, batch, true)
 	})
+	if err == nil {
+		err = s.RetireFormerHolders(ctx)
+	}
 	if err != nil {
 		return Result{}, err
 	}

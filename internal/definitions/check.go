@@ -37,3 +37,11 @@ func ClientChecks() []ClientCheck {
 		Off:   "every client can use every queue and topic",
 	}}
 }
+
+// Checks returns the checks that an operator can turn off: those of messaging clients, and that of the admin API.
+func Checks() []ClientCheck {
+	return append(ClientChecks(), ClientCheck{
+		Kind: KindRole, Name: "admin-logins",
+		Off: "anyone on the broker's machine can use the admin API and read all messages, unless the broker has other logins",
+	})
+}

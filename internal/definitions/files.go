@@ -224,6 +224,9 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 		}
 		return err
 	})
+	if err == nil {
+		err = s.RetireFormerHolders(ctx)
+	}
 	if err != nil {
 		return Result{}, err
 	}

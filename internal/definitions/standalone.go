@@ -62,6 +62,12 @@ func (s *Store) followFiles() error {
 	if err := s.removeShadowed(); err != nil {
 		return err
 	}
+	if err := s.publish(s.holderRecords(s.currentHolders()), false); err != nil {
+		return err
+	}
+	if err := s.rememberExternal(); err != nil {
+		return err
+	}
 	return s.rememberPolicies()
 }
 
@@ -102,6 +108,8 @@ func PlanDisableCheck(storage Storage, kind Kind) (disable func() error, err err
 				"first start the broker once without that setting", r.Source.File)
 		case kind == KindUser && r.Kind == KindRole && IsFirstAdmin(r.Name) && !r.exists():
 			deletions[r.storedName()] = nil // it came with the first credential, and would keep the admin API locked
+		case r.Key == Key{kindExternal, string(kind)}:
+			deletions[r.storedName()] = nil
 		case r.Kind != kind:
 		case r.exists():
 			return nil, fmt.Errorf("the check still has entries, such as %s; start the broker and remove them first", r.Key)

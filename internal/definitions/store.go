@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -24,7 +25,10 @@ type Options struct {
 	Audit func(Entry, net.Addr)
 	// Admit, if set, is called on the writer before it stores a new value, and may refuse it. A new cluster starts without
 	// the entries of its files that are refused.
-	Admit   func(Entry) error
+	Admit func(Entry) error
+	// Retire, if set, is called on the writer with the names for which Reused is true. It must stop what their former holders
+	// have set up.
+	Retire  func(ctx context.Context, users []string) error
 	Keys    *Keyring
 	Cluster *Cluster // nil on a standalone broker
 	Logger  *slog.Logger
@@ -57,6 +61,7 @@ type Store struct {
 	writerOrigin atomic.Pointer[string]    // from the writer's latest response; may be nil
 	lastResponse atomic.Pointer[time.Time] // when the writer last responded to any request; may be nil
 	offers       offerSet
+	retiring     sync.Mutex // held by RetireFormerHolders
 
 	writing lock // held while the records change
 	trusted bool // the node has records, and they are not those of another cluster; guarded by writing
@@ -156,6 +161,9 @@ func (s *Store) startWriting(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := s.rememberExternal(); err != nil {
+		return err
+	}
 	if err := s.proveOrigin(ctx); err != nil {
 		return err
 	}
@@ -245,7 +253,8 @@ func (s *Store) commit(ctx context.Context, batch []*record, atomically bool) er
 			return err
 		}
 	}
-	if err := s.publish(batch, atomically); err != nil {
+	holders := s.holderRecords(s.holdersAfter(batch)) // first, so that no removal is stored without them
+	if err := s.publish(append(holders, batch...), atomically); err != nil {
 		return err
 	}
 	for _, r := range batch {

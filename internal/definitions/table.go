@@ -14,6 +14,7 @@ type table struct {
 	clustered bool
 	origin    atomic.Pointer[string] // the result of Origin; may be nil
 	loaded    atomic.Bool            // the result of Loaded
+	external  sync.Map               // the set of kinds that were passed to SetExternal
 
 	updating    sync.Mutex // held from a change until the subscribers have it
 	subscribers []func([]Entry)
@@ -25,6 +26,7 @@ type table struct {
 	version  uint64                     // the highest of any record
 	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
 	problems *[]Problem                 // cached; nil after a change that can affect them
+	holders  holderIndex
 }
 
 // Origin returns the random ID of the cluster whose definitions are in effect on this node, or "" if they have none. It does
@@ -87,6 +89,9 @@ func (t *table) enforcedLocked(kind Kind) bool {
 		hasFile = t.records[kindSeeded][string(kind)] != nil
 	}
 	if hasFile && kind.needsFile() {
+		return true
+	}
+	if t.omittedLocked(kind) {
 		return true
 	}
 	return len(t.records[kind]) > 0 || len(t.entries[kind]) > 0
@@ -198,6 +203,9 @@ func (t *table) install(batch []*record, replace bool) {
 			put(t.records, r.Key, r)
 			t.version = max(t.version, r.Version)
 			t.digest += r.sum
+			if r.Kind == kindHolder {
+				t.holders.stale = append(t.holders.stale, r.Name)
+			}
 			if t.affectsProblemsLocked(r) {
 				t.problems = nil
 			}
@@ -243,6 +251,7 @@ func (t *table) update(change func() []Entry) []Entry {
 	defer t.updating.Unlock()
 	t.mu.Lock()
 	changed := change()
+	t.refreshHoldersLocked(changed)
 	t.mu.Unlock()
 	for _, apply := range t.subscribers {
 		apply(changed)

@@ -58,10 +58,22 @@ var DeleteUser = Operation[None, Applied]{
 	ID: "deleteUser", Tag: "definitions",
 	Summary: "Remove a user's password, access keys, role, permissions and webhooks",
 	Description: "Deny rules, quotas and queued messages remain, because other credentials can have the same name. " +
-		"The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working.",
-	Parameters: []Parameter{subjectName, dryRun, acceptDiscards, ifVersion},
-	Result:     "The change is stored.",
-	Errors:     []int{404, 409},
+		"The name is also disabled if a file still grants it access, or if a subscription might otherwise keep working. " +
+		"The webhooks that the user has subscribed through the admin API are not deleted, but paused.",
+	Parameters: []Parameter{
+		subjectName,
+		dryRun,
+		acceptDiscards,
+		ifVersion,
+		{
+			Name:        "keep_webhooks",
+			Description: "Keep the webhooks running that the user has subscribed through the admin API. They become yours.",
+			Type:        "boolean",
+			Schema:      "default: false",
+		},
+	},
+	Result: "The change is stored.",
+	Errors: []int{404, 409},
 }
 
 var DisableUser = Operation[None, Applied]{
@@ -96,6 +108,18 @@ var EnableUser = Operation[None, Applied]{
 	Parameters: []Parameter{userName, dryRun, acceptDiscards, ifVersion},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
+}
+
+var AdoptForUser = Operation[None, None]{
+	Method: "POST", Path: "/api/v1/users/{name}/adopt",
+	Role: RoleAdmin, Action: "user.adopt",
+	ID: "adoptForUser", Tag: "definitions",
+	Summary: "Give a user what former users with the same name have set up",
+	Description: "Their subscriptions, webhooks, bindings, rules, schedules and delayed topic messages stay stopped when " +
+		"a removed name returns with another secret. This restarts them with the permissions of the present user.",
+	Parameters: []Parameter{userName},
+	Result:     "They belong to the user.",
+	Errors:     []int{404},
 }
 
 var ListAccessKeys = Operation[None, AccessKeyList]{

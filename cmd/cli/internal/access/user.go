@@ -28,13 +28,8 @@ func NewUserCommand(std command.Streams, settings *serve.SettingFlags) *cobra.Co
 	}
 	c := command.AddClient(cmd)
 	f := &usersFile{settings: settings}
-	remove := newDefinitionRemoveCommand(std, c, adminapi.DeleteUser,
-		"user", "Remove a user's password, access keys, role, permissions and webhooks")
-	remove.Long = "The user's connections are closed, and their bindings, SNS subscriptions and forwarding rules stop\n" +
-		"permanently. Deny rules and queued messages remain. The name is also disabled if a file still grants it\n" +
-		"access, or if a subscription might otherwise keep working.\n" +
-		"With --config or --users-file, only the password is removed."
-	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
+	remove := newUserRemoveCommand(std, c)
+	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) }, "keep-webhooks")
 	list := newDefinitionListCommand(std, c, adminapi.ListUsers,
 		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
@@ -45,6 +40,7 @@ func NewUserCommand(std command.Streams, settings *serve.SettingFlags) *cobra.Co
 		newUserAddCommand(std, c, f),
 		newUserSetCommand(std, c),
 		remove,
+		newUserAdoptCommand(std, c),
 		list,
 		newAccessKeyCommand(std, c),
 		newQuotaCommand(std, c),
@@ -55,6 +51,49 @@ func NewUserCommand(std command.Streams, settings *serve.SettingFlags) *cobra.Co
 		return changeDefinition(cmd, std, c, command.At(adminapi.EnableUser, args[0]), nil, "enabled user "+args[0])
 	})
 	cmd.AddCommand(newUserDisableCommand(std, c), enable)
+	return cmd
+}
+
+func newUserRemoveCommand(std command.Streams, c *command.Client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove a user's password, access keys, role, permissions and webhooks",
+		Long: "The user's connections are closed, and their bindings, SNS subscriptions and forwarding rules stop.\n" +
+			"The webhooks that the user has subscribed as an operator pause until 'broker sns resume'.\n" +
+			"Deny rules and queued messages remain. The name is also disabled if a file still grants it access, or if a\n" +
+			"subscription might otherwise keep working.\n" +
+			"With --config or --users-file, only the password is removed.",
+		Args: cobra.ExactArgs(1),
+	}
+	keep := cmd.Flags().Bool("keep-webhooks", false,
+		"take over the webhooks that the user has subscribed as an operator, so that they keep running")
+	command.AddDiscardFlag(cmd)
+	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		op := command.At(adminapi.DeleteUser, args[0])
+		if *keep {
+			op = command.With(op, "keep_webhooks", "true")
+		}
+		return changeDefinition(cmd, std, c, op, nil, "removed user "+args[0])
+	})
+	return cmd
+}
+
+func newUserAdoptCommand(std command.Streams, c *command.Client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "adopt NAME",
+		Short: "Give a user what former users with the same name have set up",
+		Long: "When a removed name returns with another secret, the former user's subscriptions, webhooks, bindings,\n" +
+			"rules and schedules stay stopped. This restarts them with the permissions of the present user.\n" +
+			"'broker status' and 'broker schedule ls' show them under the user removed:NAME.",
+		Args: cobra.ExactArgs(1),
+	}
+	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		if err := command.Call(cmd.Context(), c, command.At(adminapi.AdoptForUser, args[0]), nil, nil); err != nil {
+			return err
+		}
+		command.PrintEscaped(std.Err, "user %s has adopted what its former users set up\n", args[0])
+		return nil
+	})
 	return cmd
 }
 

@@ -25,7 +25,7 @@ func NewSNSCommand(std command.Streams) *cobra.Command {
 	}
 	c := command.AddClient(cmd)
 	cmd.AddCommand(newSNSListCommand(std, c), newSNSCreateCommand(std, c), newSNSRemoveCommand(std, c),
-		newSNSSubscribeCommand(std, c), newSNSUnsubscribeCommand(std, c))
+		newSNSSubscribeCommand(std, c), newSNSUnsubscribeCommand(std, c), newSNSResumeCommand(std, c))
 	return cmd
 }
 
@@ -109,6 +109,9 @@ func showSNSSubscriptions(out *command.Output, topic sns.TopicStatus) error {
 		filter := strings.Join(strings.Fields(s.FilterPolicy), " ")
 		if s.QueueMissing {
 			s.State = "queue missing"
+		}
+		if s.Paused != "" {
+			s.State = "paused"
 		}
 		if !s.ConfirmedAt.IsZero() {
 			since = s.ConfirmedAt.Format(time.RFC3339)

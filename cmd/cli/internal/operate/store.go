@@ -87,19 +87,20 @@ func newStoreSalvageCommand(std command.Streams) *cobra.Command {
 
 func newStoreDisableCheckCommand(std command.Streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "disable-check DIR {logins|access-keys|acl}",
-		Short: "Turn off a client check that has no entries",
-		Long: "A check stays on after its last user, access key or permission is removed. This command turns it off.\n" +
-			"DIR is the data directory of a stopped standalone broker. Messages, admin roles and disabled names are kept.",
+		Use:   "disable-check DIR {logins|access-keys|acl|admin-logins}",
+		Short: "Turn off an access check that has no entries",
+		Long: "A check stays on after its last user, access key, permission or role is removed, and after the settings\n" +
+			"that turned it on are gone. This command turns it off. DIR is the data directory of a stopped standalone\n" +
+			"broker. Messages and disabled names are kept.",
 		Example: "  broker store disable-check data access-keys",
 		Args:    cobra.ExactArgs(2),
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
 	cmd.RunE = command.Action(func(_ *cobra.Command, args []string) error {
-		checks := definitions.ClientChecks()
+		checks := definitions.Checks()
 		i := slices.IndexFunc(checks, func(c definitions.ClientCheck) bool { return c.Name == args[1] })
 		if i < 0 {
-			return command.Failf(command.ExitUsage, "invalid check %q: use logins, access-keys or acl", args[1])
+			return command.Failf(command.ExitUsage, "invalid check %q: use logins, access-keys, acl or admin-logins", args[1])
 		}
 		check := checks[i]
 		logger := slog.New(slog.NewTextHandler(std.Err, &slog.HandlerOptions{Level: slog.LevelWarn}))

@@ -68,8 +68,8 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
 });
 
 // saveConfirmed is like saveIf for a change of definitions. If the broker requires confirmation, it shows why and asks.
-export async function saveConfirmed(method, endpoint, version, body) {
-  const send = (query) => saveIf(method, endpoint + queryString(query), version, body);
+export async function saveConfirmed(method, endpoint, version, body, parameters = {}) {
+  const send = (query) => saveIf(method, endpoint + queryString({ ...parameters, ...query }), version, body);
   const { discards, effects } = await send({ dry_run: true });
   if (effects) await confirmEffects(effects);
   if (discards) await confirmEstimate(discards);

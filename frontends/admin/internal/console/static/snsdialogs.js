@@ -120,3 +120,16 @@ export function unsubscribeDialog(topic, { id, version, protocol, endpoint, back
     },
   });
 }
+
+export function resumeDialog(topic, { id, version, endpoint, paused, backlog = 0 }, refresh) {
+  dialog({
+    title: `Resume ${endpoint}`, label: 'Resume',
+    about: `It is paused, because ${paused}. You become its operator, and it gets its backlog, now ${plural(backlog, 'message')}.`,
+    command: () => cli('sns resume', [topic, id]),
+    async run() {
+      await saveIf('POST', snsPath(topic, 'subscriptions', id, 'resume'), version, {});
+      refresh();
+      return `Resumed ${endpoint}.`;
+    },
+  });
+}

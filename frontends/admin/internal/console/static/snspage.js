@@ -5,7 +5,7 @@ import { el, fill, setText } from './dom.js';
 import { button, code, empty, link, queueLink, row } from './components.js';
 import { pagedList } from './list.js';
 import { publishDialog } from './send.js';
-import { removeTopicDialog, snsPath, subscriptionDialog, topicDialog, unsubscribeDialog } from './snsdialogs.js';
+import { removeTopicDialog, resumeDialog, snsPath, subscriptionDialog, topicDialog, unsubscribeDialog } from './snsdialogs.js';
 import { age, cli, count } from './format.js';
 
 const equivalent = (...names) => [el('h2', {}, 'CLI equivalent'), code(cli('sns ls', names)).node];
@@ -88,15 +88,17 @@ function subscriptionRow(topic, sub, refresh) {
   const http = protocol.startsWith('http');
   const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(endpoint) : endpoint);
   const edit = button('Edit', () => subscriptionDialog(topic, latest, refresh));
+  const resume = button('Resume', () => resumeDialog(topic, latest, refresh));
   const remove = button('Unsubscribe', () => unsubscribeDialog(topic, latest, refresh));
   const declared = el('span', { class: 'about' }, 'declared');
-  const actions = el('div', { class: 'buttons needs-operator' }, edit, remove, declared);
+  const actions = el('div', { class: 'buttons needs-operator' }, resume, edit, remove, declared);
   const dead = deadLetters ? queueLink(deadLetters) : '–';
   const r = row([name, [state, ' ', error], '', filter, dead, '', '', '', actions], columns);
   return { node: r.node, update(s) {
     latest = s;
-    setText(state, s.queue_missing ? 'queue missing' : s.state);
-    state.classList.toggle('failing', !!s.queue_missing);
+    setText(state, s.queue_missing ? 'queue missing' : s.paused ? 'paused' : s.state);
+    state.classList.toggle('failing', !!(s.queue_missing || s.paused));
+    resume.hidden = !s.paused;
     r.setText(2, s.raw ? 'raw' : 'envelope');
     setText(filter, s.filter_policy ? `${s.filter_policy_scope ? 'body: ' : ''}${s.filter_policy}` : '–');
     [s.backlog, s.delivered, s.failed].forEach((n, i) => r.setText(i + 5, http ? count(n ?? 0) : '–'));

@@ -1,6 +1,7 @@
 // The Users page manages users, access keys, permissions and quotas.
 
-import { identity, path } from './api.js';
+import { identity, path, request } from './api.js';
+import { dialog } from './dialog.js';
 import { el } from './dom.js';
 import { choice, empty, field, text } from './components.js';
 import {
@@ -44,6 +45,34 @@ const removal = (app, entry, { what, endpoint, command, about }) => ['Remove', (
   command: () => command, send: () => saveConfirmed('DELETE', endpoint, versionOf(entry)), done: () => `Removed ${what}.`,
 })];
 
+function removeUser(app, user) {
+  const keep = el('input', { type: 'checkbox' });
+  changeDialog(app, {
+    title: `Remove user ${user.name}`, label: 'Remove', danger: true,
+    about: 'This removes the password, role and access keys, and closes their connections. To also refuse JWTs and certificates, disable the user.',
+    fields: [field('Keep webhooks running', keep, 'The webhooks that this user has subscribed as an operator become yours. Otherwise, they pause.')],
+    command: () => cli('user rm', [user.name], { 'keep-webhooks': keep.checked }),
+    send: () => saveConfirmed('DELETE', path('users', user.name), versionOf(user), undefined, keep.checked ? { keep_webhooks: true } : {}),
+    done: () => `Removed user ${user.name}.`,
+  });
+}
+
+function adoptForUser({ refresh }) {
+  const name = text({ required: true });
+  dialog({
+    title: 'Adopt the work of a former user', label: 'Adopt',
+    about: 'When a removed name returns with another secret, the subscriptions, webhooks, rules and schedules of its former user stay stopped. ' +
+      'This restarts them with the permissions of the present user.',
+    fields: [field('Name', name)],
+    command: () => cli('user adopt', [name.value]),
+    async run() {
+      await request('POST', path('users', name.value, 'adopt'));
+      refresh();
+      return `User ${name.value} has adopted what its former users set up.`;
+    },
+  });
+}
+
 const removeRole = (app, { name, role, version }) => changeDialog(app, {
   title: `Remove the role of ${name}`, label: 'Remove', danger: true, about: `This name will lose the ${role} role.`,
   command: () => cli('user set', [name], { role: 'none' }),
@@ -58,17 +87,15 @@ function usersTab(app) {
     about: 'A user of a JWT, a certificate or another login service is listed only if it has a role or is disabled. Any name can be disabled.',
     columns: ['Name', 'State', 'Password', 'Admin role'],
     cells: (u) => [u.name, state(u), u.has_password ? 'yes' : 'no', [u.role ?? '–', roleSource(u)]],
-    tools: [['Add a user', () => addUser(app, {})], ['Grant a role', () => changeRole(app, {})], ['Disable a name', () => disableUser(app)]],
+    tools: [['Add a user', () => addUser(app, {})], ['Grant a role', () => changeRole(app, {})], ['Disable a name', () => disableUser(app)],
+      ['Adopt former work', () => adoptForUser(app)]],
     actions: (u, editable = u.has_password && !readOnly(app, u.source)) => [
       editable && ['Change password', () => changePassword(app, u)],
       !u.has_password && !u.name.includes(':') && ['Add a password', () => addUser(app, u)],
       !readOnly(app, u.role_source) && ['Change role', () => changeRole(app, u)],
       !u.name.startsWith('group:') && toggle(app, u),
       !u.has_password && u.role && !readOnly(app, u.role_source) && ['Remove', () => removeRole(app, u)],
-      editable && removal(app, u, {
-        what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
-        about: 'This removes the password, role and access keys, and closes their connections. To also refuse JWTs and certificates, disable the user.',
-      }),
+      editable && ['Remove', () => removeUser(app, u)],
     ],
   };
 }
