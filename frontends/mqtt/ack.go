@@ -73,6 +73,9 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 // The client may reuse the ID as soon as it gets PUBCOMP. For a persistent session, PUBCOMP therefore waits until the
 // ID has been deleted from storage.
 func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
+	if c.retrier.deferPubrelLocked(id) {
+		return 0, ackNone
+	}
 	ticket, held := c.inbound.release(id)
 	switch {
 	case !held:

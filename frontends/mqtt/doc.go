@@ -7,6 +7,9 @@
 // receiveWindow keeps the acknowledgements in the order of the publishes. When too many acknowledgements are pending,
 // the reader pauses, which slows the client down.
 //
+// MQTT 3 cannot refuse a publish. If the core has no room for one, a retrier keeps it and the client's later ones, and
+// the reader goes on with the other packets.
+//
 // # Sessions
 //
 // A session has up to two queues, each created on first use:

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
@@ -68,6 +69,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 	if label != "" {
 		invalid = c.applyLabel(label, queue, &m)
 	}
+	request := publishRequest{queue: queue, qos: p.QoS, id: p.ID}
 	switch {
 	case invalid != nil && !errors.Is(invalid, core.ErrRejected):
 		c.Traffic().Add(traffic.Refused, 1)
@@ -75,33 +77,86 @@ func (c *conn) publish(pk *wire.Packet) error {
 	case invalid != nil && p.QoS == 0:
 		c.dropQoS0(topic, invalid)
 		return nil
+	case p.QoS == 0 && p.Retain && c.version != wire.V5:
+		return c.retainQoS0(&m)
 	case p.QoS == 0:
 		return c.publishQoS0(queue, &m)
+	case p.QoS == 2:
+		c.flushPubrel(p.ID)
 	}
 	c.Lock()
 	c.outbound.adaptive.published()
-	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
-	if duplicate {
-		c.Client.CountDuplicates(1)
-	} else if err != nil {
-		c.Traffic().Add(traffic.Refused, 1)
-	}
-	if duplicate || err != nil {
-		c.flushRepliesLocked()
+	if deferred, err := c.retrier.deferLocked(request, &m, p.Dup); deferred {
 		c.Unlock()
 		return err
 	}
-	if invalid != nil {
-		c.Unlock()
-		return c.refusePublish(ticket, &p, invalid)
-	}
-	c.addCallbacksLocked(1)
+	ticket, fresh, err := c.beginPublishLocked(request)
 	c.Unlock()
-	if err := c.publishReliable(queue, &m, ticket, p.QoS, p.ID); err != nil {
-		c.addCallbacks(-1)
-		return c.refusePublish(ticket, &p, queueError(err))
+	if !fresh {
+		return err
 	}
-	return nil
+	if err = invalid; err == nil {
+		err = c.publishReliable(ticket, request, &m)
+	}
+	if err == nil {
+		return nil
+	}
+	c.addCallbacks(-1)
+	if c.version != wire.V5 && lacksRoom(err) {
+		return c.startRetrying(ticket, request, &m, err)
+	}
+	return c.refusePublish(ticket, request, topic, queueError(err))
+}
+
+// publishRequest holds what a PUBLISH has besides its message.
+type publishRequest struct {
+	queue   string // empty if the message goes to its topic
+	qos     byte
+	id      uint16
+	counted bool // an earlier attempt has counted toward the user's publish rate
+}
+
+// noteRefusal records that an attempt has failed with err.
+func (r *publishRequest) noteRefusal(err error) {
+	r.counted = r.counted || !errors.Is(err, quota.ErrRate)
+}
+
+// beginPublishLocked reserves the position of the response to a QoS 1 or 2 publish, and counts its callback. If fresh
+// is false, it has done neither, and the message must not be published.
+func (c *conn) beginPublishLocked(r publishRequest) (ticket uint64, fresh bool, err error) {
+	ticket, duplicate, err := c.inbound.begin(r.qos, r.id)
+	switch {
+	case duplicate:
+		c.Client.CountDuplicates(1)
+	case err != nil:
+		c.Traffic().Add(traffic.Refused, 1)
+	default:
+		c.addCallbacksLocked(1)
+		return ticket, true, nil
+	}
+	c.flushRepliesLocked()
+	return 0, false, err
+}
+
+// flushPubrel prepares for a QoS 2 publish. If the client is reusing a packet ID that it has just released with PUBREL,
+// the deletion of the ID's old record must be submitted before the new record.
+func (c *conn) flushPubrel(id uint16) {
+	releasesID := func(t qos2Transition) bool { return t.kind == packets.Pubrel && t.id == id }
+	if slices.ContainsFunc(c.transitions, releasesID) {
+		c.flushAcks()
+	}
+}
+
+// retainQoS0 publishes an MQTT 3 client's retained QoS 0 message. If an older retained message for the topic is waiting
+// for room, this one follows it. The older value would otherwise replace the newer one.
+func (c *conn) retainQoS0(m *core.TopicPublish) error {
+	c.Lock()
+	deferred, err := c.retrier.deferLocked(publishRequest{}, m, false)
+	c.Unlock()
+	if deferred {
+		return err
+	}
+	return c.publishQoS0("", m)
 }
 
 // publishQoS0 publishes a message without acknowledging it. Most failures drop the message but keep the connection.
@@ -206,43 +261,52 @@ func (c *conn) flushQoS0() (err error) {
 	return err
 }
 
-// publishReliable starts a QoS 1 or 2 publish, to the queue if one is given and otherwise to the message's topic. After
-// a nil return, conn.finishPublish is called later with the result.
+// publishReliable starts a QoS 1 or 2 publish. After a nil return, conn.finishPublish is called later with the result.
 //
 // The ticket is the position reserved for the PUBACK or PUBREC in the connection's reply queue.
-func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64, qos byte, id uint16) error {
-	if queue == "" && reservedTopic(m.Topic) {
+func (c *conn) publishReliable(ticket uint64, r publishRequest, m *core.TopicPublish) error {
+	qos := r.qos
+	id := r.id
+	switch {
+	case r.queue == "" && reservedTopic(m.Topic):
 		return errReservedTopic
-	}
-	if qos == 1 || !c.session.persistent {
-		if queue != "" {
-			return c.Client.PublishAsync(queue, m.Messages, func(_ []core.Published, err error) {
-				c.published(ticket, qos, id, nil, err)
-			})
-		}
+	case r.counted || c.storesID(qos):
+		return c.commitPublish(ticket, r, m)
+	case r.queue == "":
 		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
 			c.published(ticket, qos, id, results, err)
 		})
+	case c.version != wire.V5 && !c.Client.RefusesAtOnce(r.queue):
+		// A publish can only wait for room if its refusal is known before the next one starts. Unlike PublishAsync, a
+		// transaction waits until the other shard has accepted it.
+		return c.commitPublish(ticket, r, m)
 	}
-	releasesID := func(t qos2Transition) bool { return t.kind == packets.Pubrel && t.id == id }
-	if slices.ContainsFunc(c.transitions, releasesID) {
-		// The client is reusing a packet ID that it has just released with PUBREL. Submit the deletion of the ID's old
-		// record before storing the new record.
-		c.flushAcks()
-	}
-	// Store the packet ID in the same transaction as the message. If the client resends the PUBLISH, the broker can
-	// then recognize the duplicate, even after a crash.
+	return c.Client.PublishAsync(r.queue, m.Messages, func(_ []core.Published, err error) {
+		c.published(ticket, qos, id, nil, err)
+	})
+}
+
+// storesID reports whether the packet ID of a publish is stored with its message. If the client resends the PUBLISH, the
+// broker can then recognize the duplicate, even after a crash.
+func (c *conn) storesID(qos byte) bool { return qos == 2 && c.session.persistent }
+
+// commitPublish is like publishReliable, but uses a transaction.
+func (c *conn) commitPublish(ticket uint64, r publishRequest, m *core.TopicPublish) (err error) {
+	qos := r.qos
+	id := r.id
 	tx := c.Client.Begin()
-	var err error
-	if queue != "" {
-		err = tx.Publish(queue, m.Messages[0])
+	if r.counted {
+		tx.SkipRateLimit()
+	}
+	if r.queue != "" {
+		err = tx.Publish(r.queue, m.Messages[0])
 	} else {
 		err = tx.PublishTopic(*m)
 	}
-	if err != nil {
-		return err
+	if err == nil && c.storesID(qos) {
+		err = tx.PutRecord(state.WithID(state.In(c.session.key), id), nil)
 	}
-	if err := tx.PutRecord(state.WithID(state.In(c.session.key), id), nil); err != nil {
+	if err != nil {
 		return err
 	}
 	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })
@@ -262,7 +326,7 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 		// publisher would resend the message forever.
 		tooLarge := fmt.Errorf("%w: it exceeds the max_message_size of a subscribed queue", core.ErrTooLarge)
 		raw := c.refusal(qos, id, tooLarge)
-		if qos == 1 || !c.session.persistent {
+		if !c.storesID(qos) {
 			c.finishPublish(ticket, packets.ErrQuotaExceeded, raw, nil)
 			return
 		}
@@ -312,8 +376,9 @@ func (c *conn) refusal(qos byte, id uint16, err error) []byte {
 // refusePublish tells the client that its PUBLISH was refused and had no effect.
 //
 // MQTT 3 has no negative acknowledgement, so the broker closes an MQTT 3 connection instead. However, if the reason for
-// the refusal is an ACL denial, the broker drops the message and keeps the connection open.
-func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
+// the refusal is an ACL denial, the broker drops the message and keeps the connection open. For an MQTT 3 publish
+// that lacks room, see retrier.
+func (c *conn) refusePublish(ticket uint64, r publishRequest, topic string, err error) error {
 	c.Traffic().Add(traffic.Refused, 1)
 	fault := wire.Errorf(reasonOf(err), "%v", err)
 	var raw []byte
@@ -324,12 +389,12 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		// The ACL denied the message. Acknowledge it to an MQTT 3 client anyway, as Mosquitto does. Otherwise, the
 		// client would resend the message forever.
 		if c.version != wire.V5 {
-			c.Client.Discards().Add(discard.Refused, string(p.Topic), 1)
+			c.Client.Discards().Add(discard.Refused, topic, 1)
 		}
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
 	default:
-		if raw = c.refusal(p.QoS, p.ID, err); raw == nil && fault.Reason == packets.ErrUnspecifiedError {
+		if raw = c.refusal(r.qos, r.id, err); raw == nil && fault.Reason == packets.ErrUnspecifiedError {
 			c.server.push.LogError("publish failed", err)
 		}
 	}

@@ -18,6 +18,7 @@ type reply struct {
 	freesSlot bool
 	// endsPostponement is true for an entry that sends nothing; see postponeDelivery.
 	endsPostponement bool
+	withdrawn        bool   // nothing is sent; see receiveWindow.withdraw
 	raw              []byte // if not nil, these bytes are sent instead of a packet built from the fields above
 }
 
@@ -68,7 +69,7 @@ func (w *receiveWindow) postponeDelivery(window int) {
 // If the PUBLISH is a QoS 2 duplicate, begin queues the PUBREC itself. The caller must then neither publish the message
 // nor call w.complete.
 func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate bool, err error) {
-	if _, held := w.held[id]; held && qos == 2 {
+	if qos == 2 && w.holds(id) {
 		w.add(reply{kind: packets.Pubrec, id: id})
 		return 0, true, nil
 	}
@@ -88,6 +89,12 @@ func responseType(qos byte) byte {
 		return packets.Pubrec
 	}
 	return packets.Puback
+}
+
+// holds reports whether a QoS 2 packet ID is in use.
+func (w *receiveWindow) holds(id uint16) bool {
+	_, held := w.held[id]
+	return held
 }
 
 // hold marks a QoS 2 packet ID as in use. Pass counted=false for an ID restored from an earlier connection, which does
@@ -123,6 +130,16 @@ func (w *receiveWindow) complete(ticket uint64, reason packets.Code, raw []byte)
 	}
 }
 
+// withdraw undoes begin for a publish that had no effect, and gets no response.
+func (w *receiveWindow) withdraw(ticket uint64) {
+	r := w.replies.Complete(ticket)
+	r.withdrawn = true
+	r.freesSlot = true
+	if r.kind == packets.Pubrec {
+		delete(w.held, r.id)
+	}
+}
+
 // appendReady encodes and removes the responses that can be sent now.
 func (w *receiveWindow) appendReady(b []byte, v wire.Version) []byte {
 	for r, ok := w.replies.Pop(); ok; r, ok = w.replies.Pop() {
@@ -132,6 +149,7 @@ func (w *receiveWindow) appendReady(b []byte, v wire.Version) []byte {
 		switch {
 		case r.endsPostponement:
 			w.postponed--
+		case r.withdrawn:
 		case r.raw != nil:
 			b = append(b, r.raw...)
 		default:

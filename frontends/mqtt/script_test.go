@@ -26,6 +26,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/usertest"
 	"github.com/leasemq/broker/frontends/frontendtest"
@@ -63,7 +64,8 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 //	purge QUEUE, delete QUEUE
 //	acl LINE; LINE   replace the ACL
 //	hold N           let N session writes commit, then block commits until "release"
-//	disk full        refuse to store messages until "disk free"
+//	disk full        refuse to store messages until "disk free"; "disk limit" stands for storage.max_size,
+//	                 and "disk heap" for node.memory_limit
 //	declare QUEUE [TOPIC]  create a queue, optionally forwarding its messages to a topic
 func TestScripts(t *testing.T) {
 	tier.SlowRace(t)
@@ -123,6 +125,7 @@ type testNode struct {
 	client       *core.Client
 	plugin       *Plugin
 	interceptors []core.Interceptor
+	tracers      []core.Tracer
 	ln           *frontendtest.PipeListener
 	cancel       context.CancelFunc
 	served       chan error
@@ -131,6 +134,7 @@ type testNode struct {
 
 	buffer, stored configs.Queue // see sessionPolicies
 	bodyBytes      int64
+	quotas         quota.Policy
 }
 
 // gate wraps a core.Committer so that a script can pause commits.
@@ -203,8 +207,8 @@ func (w *testNode) start() {
 	if w.engine, err = core.Open(core.Options{
 		QueueDefaults: w.plugin.QueueDefaults, Policies: sessionPolicies(w.t, w.buffer, w.stored), BodyBytes: w.bodyBytes,
 		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(),
-		Users:                 &usertest.Users{Access: w.access.Load},
-		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
+		Users:                 &usertest.Users{Access: w.access.Load, Limits: func() *quota.Policy { return &w.quotas }},
+		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors, Tracers: w.tracers,
 	}); err != nil {
 		w.t.Fatal(err)
 	}
@@ -276,7 +280,7 @@ func (w *testNode) line(line string) error {
 		w.gate.release()
 		return nil
 	case "disk":
-		w.engine.BlockProducers(map[string]error{"full": core.ErrDiskFull}[rest])
+		w.engine.BlockProducers(map[string]error{"full": core.ErrDiskFull, "limit": core.ErrStoreFull, "heap": core.ErrQuota}[rest])
 		return nil
 	case "option":
 		return w.option(rest)
@@ -330,6 +334,10 @@ func (w *testNode) option(text string) error {
 		w.stored.Prefetch = new(int(number))
 	case "reject", "drop-oldest":
 		w.stored.Overflow = name
+	case "rate":
+		w.quotas.Default[quota.PublishRate] = number
+	case "retained":
+		w.quotas.Default[quota.RetainedBytes] = number
 	case "body":
 		w.bodyBytes = number
 	case "deny":

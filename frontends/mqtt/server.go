@@ -33,9 +33,11 @@ type server struct {
 	refusals     *frontends.SampledLogger
 	drops        *frontends.SampledLogger
 	oversized    *frontends.SampledLogger
+	waits        *frontends.SampledLogger
 	push         *push.Server
 	sessions     *sessionStore
 	memoryQueues atomic.Uint64 // counter for unique queue names
+	waitingBytes atomic.Int64  // see waitingQueue.total
 	qos0Batches  sync.Pool     // holds *qos0Batch; see conn.batchQoS0
 
 	// Statistics; see systemValues.
@@ -55,6 +57,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.drops = frontends.NewSampledLogger("mqtt", "QoS 0 message refused", host.Logger)
 	s.oversized = frontends.NewSampledLogger("mqtt", "message too large for subscriber", host.Logger)
+	s.waits = frontends.NewSampledLogger("mqtt", "publish waits for room", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	if host.Memory != nil {
 		s.sessions.usage.maxSessions = int(host.Memory.Stats().Capacity / budgetPerSession)
