@@ -487,23 +487,24 @@ func TestFullQueueStopsNoOtherLinkAndRepeatsNothing(t *testing.T) {
 	}
 }
 
-// newDisconnectingPair returns a pair whose link holds a refused message.
-// Over MQTT 3.1.1, a LeaseMQ remote can refuse a message only by closing the connection.
-func newDisconnectingPair(t *testing.T) *mqttPair {
-	p := newMQTTPair(t, bridge.Link{Direction: "out", Topic: "#"})
+// newDisconnectingPair returns a pair whose link holds a message that ends the connection, until refusing is cleared.
+func newDisconnectingPair(t *testing.T) (p *mqttPair, refusing *atomic.Bool) {
+	p = newMQTTPair(t, bridge.Link{Direction: "out", Topic: "#"})
 	p.settings.MQTTVersion, p.settings.StateTopic = "3.1.1", "link/state"
-	p.far.subscribe("small", "full/a")
-	p.far.configure("small", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
-	p.far.send("full/a", texts("first")...)
+	p.far.subscribe("guarded", "forbidden/a")
+	refusing = new(atomic.Bool)
+	refusing.Store(true)
+	p.saved = filtered(t, p.saved, func(data []byte) bool { return !refusing.Load() || !bytes.Contains(data, []byte("forbidden/")) })
+	p.heal()
 	p.start()
-	p.local.send("full/a", texts("refused")...)
+	p.local.send("forbidden/a", texts("refused")...)
 	p.local.awaitState(bridge.StateBlocked, "the connection ended")
-	return p
+	return p, refusing
 }
 
 func TestMessageThatEndsTheConnectionStopsNoOtherTopic(t *testing.T) {
 	t.Parallel()
-	p := newDisconnectingPair(t)
+	p, _ := newDisconnectingPair(t)
 	p.local.send("t/a", texts("next")...)
 	p.far.expect("seen", "next")
 	p.local.expect("bridge.far.l0", "refused")
@@ -512,15 +513,57 @@ func TestMessageThatEndsTheConnectionStopsNoOtherTopic(t *testing.T) {
 func TestRetryOfAMessageThatEndsTheConnectionInterruptsNoLink(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	p := newDisconnectingPair(t)
+	p, refusing := newDisconnectingPair(t)
 	p.local.subscribe("states", "link/state")
 	p.local.awaitState(bridge.StateBlocked, "the connection ended 5 times")
 	if n := len(p.local.peek("states")); n != 0 {
 		t.Fatalf("the connection changed its state %d times", n)
 	}
+	refusing.Store(false)
+	p.local.holds("bridge.far.l0", 0)
+	p.far.expect("guarded", "refused", "refused")
+}
+
+// newHoldingPair returns a pair whose MQTT 3.1.1 remote has no room for a message, and so does not confirm it.
+func newHoldingPair(t *testing.T) *mqttPair {
+	p := newMQTTPair(t, bridge.Link{Direction: "out", Topic: "up/#"}, bridge.Link{Direction: "in", Topic: "t/cmd"})
+	p.settings.MQTTVersion = "3.1.1"
+	p.far.subscribe("small", "up/full")
+	p.far.subscribe("roomy", "up/other")
+	p.far.configure("small", func(c *settings.QueueConfig) { c.MaxMessages = 1 })
+	p.start()
+	p.local.send("up/full", texts("first", "held")...)
+	p.far.holds("small", 1)
+	return p
+}
+
+func TestRemoteThatHoldsAMessageKeepsTheConnection(t *testing.T) {
+	t.Parallel()
+	p := newHoldingPair(t)
+	p.far.send("t/cmd", texts("command")...)
+	p.local.expect("seen", "command")
+	p.local.holds("bridge.far.l0", 1)
 	p.far.configure("small", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
 	p.local.holds("bridge.far.l0", 0)
-	p.far.expect("small", "first", "refused", "refused")
+	p.far.expect("small", "first", "held")
+	if n := p.dials.Load(); n != 1 {
+		t.Errorf("got %d connections", n)
+	}
+}
+
+func TestMessageThatTheRemoteHoldsForLongStopsNoOtherTopic(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	p := newHoldingPair(t)
+	p.local.send("up/other", texts("next")...)
+	time.Sleep(time.Minute) // the link waits this long for a confirmation
+	p.far.expect("roomy", "next")
+	p.local.awaitState(bridge.StateBlocked, "no room")
+	p.local.await("a trial", func() bool { return p.dials.Load() >= 3 })
+	p.local.send("up/other", texts("after the trial")...)
+	p.far.holds("roomy", 2)
+	p.far.configure("small", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+	p.local.holds("bridge.far.l0", 0)
 }
 
 func TestLostConnackIsNoGapAndPreventsNoRepair(t *testing.T) {

@@ -104,6 +104,7 @@ type conn struct {
 	acked     int        // of those, how many have been acknowledged
 	nextPing  []func()   // run once the remote responds to a ping that has yet to be sent
 	pings     [][]func() // the same for each ping in flight
+	lastPong  time.Time  // stays zero in MQTT 5, whose remotes can refuse a message instead of holding it
 }
 
 // Dial implements [driver.Dial].
@@ -388,5 +389,5 @@ func (c *conn) Close() {
 	_ = c.flush() // the last acknowledgements keep their messages from being repeated
 	_ = c.socket.Close()
 	c.running.Wait()
-	c.dialer.suspects.connectionEnded(time.Now())
+	c.dialer.suspects.connectionEnded(time.Now(), c.lastPong)
 }

@@ -67,13 +67,30 @@ func TestMessageThatEndsConnectionsIsSentAloneAndThenPaused(t *testing.T) {
 		if alone, err := s.check(key, now); err != nil || alone != (i >= aloneAfter) {
 			t.Fatalf("after %d failures: alone = %v, error %v", i, alone, err)
 		}
-		s.sent(key)
-		s.connectionEnded(now)
+		s.sent(key, now)
+		s.connectionEnded(now, now)
 	}
 	if _, err := s.check(key, now); !errors.Is(err, driver.ErrDestination) {
 		t.Errorf("got %v, want a refusal", err)
 	}
 	if _, err := s.check(key, now.Add(minPause)); err != nil {
 		t.Errorf("after the pause: %v", err)
+	}
+}
+
+func TestOnlyTheMessageThatTheRemoteHoldsIsPaused(t *testing.T) {
+	var s suspects
+	start := time.Now()
+	end := start.Add(time.Minute)
+	held := suspectKey{topic: "full"}
+	behind := suspectKey{topic: "other"}
+	s.sent(held, start)
+	s.sent(behind, start.Add(time.Millisecond))
+	s.connectionEnded(end, start.Add(holdingAfter))
+	if _, err := s.check(held, end); !errors.Is(err, driver.ErrDestination) {
+		t.Errorf("the held message: got %v, want a refusal", err)
+	}
+	if alone, err := s.check(behind, end); alone || err != nil {
+		t.Errorf("the message behind it: alone = %v, error %v", alone, err)
 	}
 }

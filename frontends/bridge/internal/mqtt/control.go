@@ -87,6 +87,9 @@ func (c *conn) afterRoundTrip(done func()) {
 func (c *conn) pong() {
 	var waiting []func()
 	c.mu.Lock()
+	if c.level != level5 {
+		c.lastPong = time.Now()
+	}
 	if len(c.pings) > 0 {
 		waiting = c.pings[0]
 		c.pings = c.pings[1:]

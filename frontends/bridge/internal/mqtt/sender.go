@@ -83,7 +83,7 @@ func (s *sender) sendAtLeastOnce(m *driver.Outgoing, p *packets.Publish) error {
 	}
 	key := suspectKey{m.ID, m.To}
 	if suspects.needsTrial(key, time.Now()) {
-		suspects.trialEnded(key, c.refusesOnTrial(s.ctx, *p), time.Now())
+		suspects.trialEnded(key, c.refusesOnTrial(s.ctx, *p, suspects.wasHeld(key)), time.Now())
 	}
 	alone, err := suspects.check(key, time.Now())
 	if err != nil {
@@ -106,7 +106,7 @@ func (s *sender) sendAtLeastOnce(m *driver.Outgoing, p *packets.Publish) error {
 		c.fail(err)
 		return err
 	}
-	suspects.sent(key)
+	suspects.sent(key, time.Now())
 	return c.publish(p)
 }
 

@@ -15,10 +15,11 @@ import (
 const trialTimeout = 5 * time.Second
 
 // refusesOnTrial sends a message on a separate connection, and reports whether the remote then closes that connection.
+// If the remote has held the message before, silence is a refusal too.
 //
 // Otherwise, the message must still be sent on c. The trial has another client ID, whose messages an MQTT 3.1.1 remote may
 // acknowledge and drop because of its ACL.
-func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish) bool {
+func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish, wasHeld bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
 	ctx, end := context.WithCancelCause(ctx)
@@ -44,5 +45,7 @@ func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish) bool {
 	p.PacketID, _ = trial.register(func(*packets.ControlPacket) { end(nil) }) // all IDs are free
 	_ = trial.write(&p)                                                       // a failure ends the context
 	<-ctx.Done()
-	return errors.Is(context.Cause(ctx), errClosed)
+	cause := context.Cause(ctx)
+	heldAgain := wasHeld && errors.Is(cause, context.DeadlineExceeded)
+	return heldAgain || errors.Is(cause, errClosed)
 }
