@@ -3,11 +3,12 @@ package configs
 import (
 	"fmt"
 	"io"
-	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/yamltext"
 )
 
 // Write prints c as a YAML file that [Load] can read. Two callbacks control the output:
@@ -72,7 +73,7 @@ func block(m yaml.MapSlice, indent string) string {
 			line += " " + flow(item.Value)
 		}
 		if hasComment {
-			line = fmt.Sprintf("%-40s # %s", line, c.comment)
+			line = fmt.Sprintf("%-40s # %s", line, printable.Escape(c.comment, ""))
 		}
 		b.WriteString(line + "\n" + below)
 	}
@@ -102,35 +103,11 @@ func flow(v any) string {
 	return fmt.Sprint(v) // numbers and booleans
 }
 
-// scalar formats a YAML string, quoting it if a parser could mistake it for another type.
+// scalar formats a YAML string that may be inside brackets. It quotes everything but a simple word or path.
 func scalar(s string) string {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_"
-	words := []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n", ".inf", "-.inf", ".nan"}
-	_, isFloat := strconv.ParseFloat(s, 64)
-	_, isInt := strconv.ParseInt(s, 0, 64)
-	if strings.ContainsAny(s, letters) &&
-		strings.Trim(s, letters+"0123456789./-") == "" && !strings.HasPrefix(s, "-") &&
-		isFloat != nil && isInt != nil && !slices.Contains(words, strings.ToLower(s)) {
-		return s
+	if strings.ContainsAny(s, letters) && strings.Trim(s, letters+"0123456789./-") == "" {
+		return yamltext.String(s)
 	}
-	var b strings.Builder
-	b.WriteByte('"')
-	for _, r := range s {
-		switch {
-		case r == '"' || r == '\\':
-			b.WriteString(`\` + string(r))
-		case r == '\n':
-			b.WriteString(`\n`)
-		case r == '\t':
-			b.WriteString(`\t`)
-		case r == '\r':
-			b.WriteString(`\r`)
-		case r < 0x10000 && !strconv.IsPrint(r):
-			fmt.Fprintf(&b, `\u%04x`, r)
-		default:
-			b.WriteRune(r)
-		}
-	}
-	b.WriteByte('"')
-	return b.String()
+	return yamltext.Quote(s)
 }

@@ -11,6 +11,8 @@ import (
 	"sync"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/internal/yamltext"
 )
 
 //go:generate go run ./internal/openapigen
@@ -36,7 +38,7 @@ func openAPIYAML() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return yaml.JSONToYAML(b)
+	return yamltext.Marshal(jsontext.Value(b))
 }
 
 // document serves the result of build. The first request calls build, so that the work does not delay startup.

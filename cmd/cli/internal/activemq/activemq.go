@@ -12,6 +12,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
+	"github.com/leasemq/broker/internal/yamltext"
 )
 
 // Names of files in the output directory.
@@ -92,7 +93,7 @@ func Convert(path string, o Options) (*Result, error) {
 	if len(doc.errs) > 0 {
 		return nil, errors.Join(doc.errs...)
 	}
-	text, err := yaml.MarshalWithOptions(c.settings, yaml.IndentSequence(true))
+	text, err := yamltext.MarshalIndented(c.settings)
 	if err != nil {
 		return nil, err
 	}

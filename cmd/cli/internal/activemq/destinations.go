@@ -15,8 +15,8 @@ const maxCopies = 16 // the limit of copy_to
 
 // virtualTopic is an entry of topics.virtual.
 type virtualTopic struct {
-	Match  string `yaml:"match"`
-	Prefix string `yaml:"prefix"`
+	Match  string `json:"match"`
+	Prefix string `json:"prefix"`
 }
 
 func defaultVirtualTopics() []virtualTopic { return []virtualTopic{{"VirtualTopic.>", "Consumer.*."}} }

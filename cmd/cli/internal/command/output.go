@@ -1,7 +1,6 @@
 package command
 
 import (
-	"bytes"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"fmt"
@@ -10,13 +9,12 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"unicode"
 
-	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/yamltext"
 )
 
 // Output prints a command's results in the format selected by -o.
@@ -47,17 +45,9 @@ func (o *Output) Show(value any, t Table, names ...string) error {
 	case "json":
 		return o.json(value, jsontext.WithIndent("  "))
 	case "yaml":
-		b, err := json.Marshal(value, json.Deterministic(true))
+		b, err := yamltext.Marshal(value)
 		if err != nil {
 			return err
-		}
-		if b, err = yaml.JSONToYAML(b); err != nil {
-			return err
-		}
-		if bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
-			// The output contains a raw control character. YAML requires such characters to be escaped, but the YAML
-			// library does not escape them. Print JSON instead, which is also valid YAML.
-			return o.json(value, jsontext.WithIndent("  "))
 		}
 		_, err = o.Writer.Write(b)
 		return err
