@@ -53,6 +53,9 @@ func split(r io.Reader, check func(line string) error) (map[string]*Section, err
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
+			if err := check(line); err != nil {
+				return nil, fmt.Errorf("line %d: %w", n, err)
+			}
 			continue
 		}
 		if n > MaxLines {

@@ -6,17 +6,19 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // A name extends to the end of its line and has no quoting. These patterns find text that its author probably did not
 // mean as part of the name.
 var (
-	commentPattern   = regexp.MustCompile(`\s(#(\D|$)|//|/\*|;|--\s)|;(\s|$)`) // "Sensor #5" is a name
-	quotesPattern    = regexp.MustCompile("^[\"`“„«]|^['‘].*['’]|^\\S*[\"`”»]$")
-	invisiblePattern = regexp.MustCompile(`[\p{Cc}\x{A0}\x{AD}\x{200B}\x{200E}\x{200F}\x{202A}-\x{202F}\x{2060}\x{FEFF}]`)
-	accessPattern    = regexp.MustCompile(`^(?i:read|write|readwrite|manage|all|deny)\p{Zs}`)
-	remarkPattern    = regexp.MustCompile(`#\s|\s#\d+\s`) // a user or group can be named "C# developers"
+	commentPattern = regexp.MustCompile(`\s(#(\D|$)|//|/\*|;|--\s)|;(\s|$)`) // "Sensor #5" is a name
+	quotesPattern  = regexp.MustCompile("^[\"`“„«]|^['‘].*['’]|^\\S*[\"`”»]$")
+	accessPattern  = regexp.MustCompile(`^(?i:read|write|readwrite|manage|all|deny)\p{Zs}`)
+	remarkPattern  = regexp.MustCompile(`#\s|\s#\d+\s`) // a user or group can be named "C# developers"
 )
 
 // properNamePattern matches a single name with a comma, such as "Doe, John" or "Example, Inc.".
@@ -30,11 +32,11 @@ var (
 // CheckName returns an error if a person would not read all of a name as that name, for example because it ends with a
 // comment. The error does not quote the name.
 func CheckName(name string) error {
-	switch {
+	switch invisible := printable.Invisible(name); {
 	case !utf8.ValidString(name):
 		return errors.New("the name is not valid UTF-8")
-	case invisiblePattern.MatchString(name):
-		return errors.New("a tab or an invisible character is part of the name; separate words with spaces")
+	case invisible != "":
+		return fmt.Errorf("%s is part of the name; remove it, or write a plain space", invisible)
 	case commentPattern.MatchString(name):
 		return errComment
 	case quotesPattern.MatchString(name):
@@ -60,17 +62,21 @@ func (u *rule) misreading() error {
 	if u.queue && strings.Contains(u.pattern, ",") {
 		return errors.New("the comma is part of the name; write a rule for each queue, or * in place of the comma")
 	}
-	if u.queue && u.deny && strings.Contains(u.pattern, " ") {
+	if u.queue && u.deny && strings.ContainsFunc(u.pattern, unicode.IsSpace) {
 		return errors.New("the words form one name; write a rule for each queue, or * in place of the space")
 	}
 	return nil
 }
 
 // checkWording refuses a line of an ACL file that does not mean what it appears to mean. Mosquitto allows any text in a
-// topic, so [Section.Warnings] reports the topic rules instead.
+// topic, so a topic rule is refused only for an invisible character, and [Section.Warnings] reports the rest.
 func checkWording(line string) error {
 	var err error
-	switch kind, rest := cutLine(line); {
+	kind, rest := cutLine(line)
+	switch invisible := invisibleIn(line); {
+	case invisible != "":
+		err = fmt.Errorf("the line has %s; remove it, or write a plain space", invisible)
+	case strings.HasPrefix(kind, "#"): // a comment may have any encoding
 	case !utf8.ValidString(line):
 		err = errors.New("the line is not valid UTF-8")
 	case kind == "member" && isList(rest):
@@ -92,15 +98,31 @@ func checkWording(line string) error {
 	return nil
 }
 
+// lineBreaks are the characters other than LF that some editors show as the end of a line.
+const lineBreaks = "\r\v\f\u0085\u2028\u2029"
+
+// invisibleIn describes an invisible character that changes the meaning of a line, or returns "". White space around a
+// name does not, because the parser drops it.
+func invisibleIn(line string) string {
+	kind, rest := cutLine(line)
+	if strings.HasPrefix(kind, "#") {
+		if i := strings.IndexAny(line, lineBreaks); i >= 0 { // the comment would swallow the next rule
+			return printable.Invisible(line[i:])
+		}
+		return ""
+	}
+	if u, err := parseRule(kind, rest); err == nil {
+		rest = u.pattern
+	}
+	return printable.Invisible(kind + " " + rest)
+}
+
 // isList reports whether a user name has a comma, but is not the subject of a certificate, such as CN=ann,O=example.
 func isList(name string) bool { return strings.Contains(name, ",") && !strings.Contains(name, "=") }
 
 // CheckChange is like [Section.Check], but also refuses what [Split] refuses in a file, unless old has it too. The old
 // section is nil if there is none.
 func (s *Section) CheckChange(name string, old *Section) error {
-	if err := s.Check(name); err != nil {
-		return err
-	}
 	known := map[string]bool{}
 	if old != nil {
 		for _, line := range old.asLines(name) {
@@ -112,7 +134,7 @@ func (s *Section) CheckChange(name string, old *Section) error {
 			return err
 		}
 	}
-	return nil
+	return s.Check(name)
 }
 
 // asLines returns the section's name, rules and members as the lines of a file.

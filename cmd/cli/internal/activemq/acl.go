@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // temporaries is the ACL's name for the temporary destinations of other users.
@@ -136,6 +137,10 @@ func readGrants(e *element, patterns []pattern) (grants []grant) {
 		e.fail("authorizationEntry needs a queue or topic")
 	}
 	for _, p := range patterns {
+		if invisible := printable.Invisible(p.name); invisible != "" {
+			e.fail("authorizationEntry: the ACL cannot express the name %q, which has %s", p.name, invisible)
+			continue
+		}
 		if !p.expressible() {
 			e.fail("authorizationEntry: the ACL cannot express the name %q; "+
 				"use * and a final > only as whole levels, and no other special characters", p.name)
@@ -155,7 +160,7 @@ func (p pattern) expressible() bool {
 	parent := strings.TrimSuffix(p.name, ".>")
 	switch {
 	case !p.plain(), parent == "", parent != strings.TrimSpace(parent),
-		strings.ContainsFunc(p.name, unicode.IsControl), strings.Contains(p.name, "?"):
+		printable.Invisible(p.name) != "", strings.Contains(p.name, "?"):
 		return false
 	case p.topic:
 		return match.CheckFilterSyntax(p.filter()) == nil

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/textfile"
 )
 
@@ -84,6 +85,8 @@ func (k aclChecker) problem(d directive) string {
 	switch {
 	case d.name[0] == '#':
 		return ""
+	case printable.Invisible(d.name) != "":
+		return "the line has " + printable.Invisible(d.name) + "; remove it"
 	case !slices.Contains([]string{"user", "topic", "pattern"}, d.name):
 		return extension
 	case d.name != "user" && d.is("manage", "all") && d.word(1) != "":
