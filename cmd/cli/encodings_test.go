@@ -69,6 +69,7 @@ func TestEveryReaderDecodesText(t *testing.T) {
 			same := map[string]string{
 				"a byte order mark": "\ufeff" + r.text,
 				"CRLF":              crlf,
+				"CR":                strings.ReplaceAll(r.text, "\n", "\r"),
 				"UTF-16LE":          inUTF16("\ufeff"+crlf, binary.LittleEndian),
 				"UTF-16BE":          inUTF16("\ufeff"+r.text, binary.BigEndian),
 			}

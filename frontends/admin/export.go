@@ -105,8 +105,7 @@ func (s *Server) importMessages(
 	isAdmin := s.access.callerRole(callerOf(r)) == adminapi.RoleAdmin
 	var msgs []core.Message
 	var lines []int
-	for i, line := range bytes.Split(body, []byte("\n")) {
-		line = bytes.TrimPrefix(line, []byte(textfile.BOM)) // as in concatenated files
+	for i, line := range bytes.Split(textfile.NormalizeLines(body), []byte("\n")) {
 		if len(bytes.TrimSpace(line)) == 0 {
 			continue
 		}

@@ -115,7 +115,9 @@ func CheckUTF8(text []byte) error {
 // concatenating files puts it.
 func NormalizeLines(text []byte) []byte {
 	for _, end := range []string{"\r\n", "\r", "\n" + BOM} {
-		text = bytes.ReplaceAll(text, []byte(end), []byte("\n"))
+		if bytes.Contains(text, []byte(end)) { // avoids a copy
+			text = bytes.ReplaceAll(text, []byte(end), []byte("\n"))
+		}
 	}
 	return text
 }

@@ -2,7 +2,6 @@ package messaging
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"encoding/json/jsontext"
 	"errors"
@@ -126,7 +125,7 @@ type importer struct {
 
 func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 	scanner := bufio.NewScanner(in)
-	scanner.Split(scanLongLines())
+	scanner.Split(textfile.ScanLines())
 	scanner.Buffer(make([]byte, importBytes), adminapi.MaxImportBytes)
 	var batch adminapi.Lines
 	lines := 0
@@ -202,18 +201,4 @@ func (im *importer) warn(lines []int, what string) {
 func (im *importer) stopped(err error) error {
 	return fmt.Errorf("line %d: %w\nline %[1]d and later lines were not imported; "+
 		"correct the problem, then continue with --from-line %[1]d", im.line, err)
-}
-
-// scanLongLines returns a function like [bufio.ScanLines] that does not search the whole line again after each read. For a
-// large message from a pipe, that would take minutes.
-func scanLongLines() bufio.SplitFunc {
-	searched := 0
-	return func(data []byte, atEOF bool) (int, []byte, error) {
-		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
-			searched = len(data)
-			return 0, nil, nil
-		}
-		searched = 0
-		return bufio.ScanLines(data, atEOF)
-	}
 }

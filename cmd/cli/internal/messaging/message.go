@@ -202,7 +202,7 @@ func (p *messageFlags) with(body []byte) adminapi.NewMessage {
 // sendLines sends each line of r as a message, in batches. A failure does not undo earlier batches.
 func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error) error {
 	scanner := bufio.NewScanner(r)
-	scanner.Split(scanLongLines())
+	scanner.Split(textfile.ScanLines())
 	scanner.Buffer(nil, core.MaxBodyBytes+len("\r\n"))
 	var batch []adminapi.NewMessage
 	size := 0
