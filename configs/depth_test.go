@@ -1,6 +1,7 @@
 package configs_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,11 +15,14 @@ import (
 func TestDeepFilesAreRefused(t *testing.T) {
 	const deep = 8000
 	for name, text := range map[string]string{
-		"lists":       "frontends: " + strings.Repeat("[", deep),
-		"closed":      "frontends: " + strings.Repeat("[", deep) + strings.Repeat("]", deep),
-		"mappings":    "queues: " + strings.Repeat("{a: ", deep),
-		"block lists": "frontends:\n  " + strings.Repeat("- ", deep),
-		"block keys":  strings.Repeat("? ", deep),
+		"lists":              "frontends: " + strings.Repeat("[", deep),
+		"closed":             "frontends: " + strings.Repeat("[", deep) + strings.Repeat("]", deep),
+		"mappings":           "queues: " + strings.Repeat("{a: ", deep),
+		"block lists":        "frontends:\n  " + strings.Repeat("- ", deep),
+		"closed in strings":  "frontends: " + strings.Repeat(`["]",`, deep),
+		"closed in comments": "frontends: " + strings.Repeat("[ # ]\n ", deep),
+		"anchored lists":     "frontends:\n  " + strings.Repeat("- &a ", deep),
+		"block keys":         strings.Repeat("? ", deep),
 	} {
 		path := filepath.Join(t.TempDir(), "broker.yaml")
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -32,7 +36,7 @@ func TestDeepFilesAreRefused(t *testing.T) {
 
 // A file with many brackets and dashes must load as long as they are not nested inside each other.
 func TestShallowFilesAreNotTooDeep(t *testing.T) {
-	tags := strings.Repeat("# - [] {} ---\n", 200) + "queues:\n  a:\n    tags:\n      x: '" + strings.Repeat("[]{}- ", 30) + "'\n"
+	tags := strings.Repeat("# - [] {} ---\n", 200) + "queues:\n  a:\n    tags:\n      x: '" + strings.Repeat("[{- ", 60) + "'\n"
 	path := filepath.Join(t.TempDir(), "broker.yaml")
 	if err := os.WriteFile(path, []byte(tags), 0o600); err != nil {
 		t.Fatal(err)
@@ -40,6 +44,26 @@ func TestShallowFilesAreNotTooDeep(t *testing.T) {
 	if l := load(t, configs.Sources{File: path}); len(l.Config.Queues) != 1 {
 		t.Errorf("loaded %d queues, want 1", len(l.Config.Queues))
 	}
+}
+
+// The parser would copy the long key for each item, and each error would repeat the long line.
+func TestLongKeysAndLinesAreNotRepeated(t *testing.T) {
+	longKey := strings.Repeat("k", 5000) + ": [a, b]"
+	_ = wantLoadError(t, configs.Sources{File: write(t, "broker.yaml", longKey)}, "longer than 4096 bytes")
+
+	line := "queues: {"
+	for i := range 1000 {
+		line += fmt.Sprintf("q%d: {delay: x}, ", i)
+	}
+	line += "}"
+	_, err := tryLoad(configs.Sources{File: write(t, "broker.yaml", line)})
+	if err == nil || len(err.Error()) > 100*len(line) {
+		t.Errorf("got %.200v, want errors that do not quote the line", err)
+	}
+}
+
+func TestManyDocumentsAreRefused(t *testing.T) {
+	_ = wantLoadError(t, configs.Sources{File: write(t, "broker.yaml", strings.Repeat("---\n", 1000))}, "too many documents")
 }
 
 // A device file reports no size and never reaches EOF.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -20,6 +21,12 @@ import (
 
 // maxFileBytes is the size limit of a configuration file.
 const maxFileBytes = 1 << 20
+
+// maxQuotedBytes is the longest line that an error quotes. A file on one line would otherwise be repeated for each mistake.
+const maxQuotedBytes = 1000
+
+// maxAdvisedErrors is the number of errors after which an unknown key gets no suggestion, because each takes a millisecond.
+const maxAdvisedErrors = 100
 
 // elasticMQSyntax matches a line that is common in an ElasticMQ file and cannot be part of a YAML configuration.
 var elasticMQSyntax = regexp.MustCompile(`(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`)
@@ -64,26 +71,27 @@ type decoder struct {
 
 // parse returns the only document in the YAML text, or nil if there is none.
 func (d *decoder) parse(text string) (body ast.Node) {
-	if err := checkNesting([]byte(text)); err != nil {
-		d.fail("%s: %w", d.source, err)
-		return nil
-	}
 	text = string(textfile.NormalizeLines([]byte(text))) // the lexer counts CRLF as two line ends in some places
 	tokens, err := tokenize(text)
+	if err == nil {
+		err = checkNesting(tokens)
+	}
 	if err != nil {
 		d.fail("%s:%w", d.source, err)
 		return nil
 	}
+	d.lines = strings.Split(text, "\n")
 	tree, err := parser.Parse(tokens, 0)
 	if err != nil {
 		problem := "invalid YAML"
 		if !d.redact {
-			problem = strings.TrimSpace(yaml.FormatError(err, false, !mayHoldSecret(text, d.fields)))
+			isLong := func(line string) bool { return len(line) > maxQuotedBytes }
+			quotable := !slices.ContainsFunc(d.lines, isLong) && !mayHoldSecret(text, d.fields)
+			problem = strings.TrimSpace(yaml.FormatError(err, false, quotable))
 		}
 		d.fail("%s: %s", d.source, problem)
 		return nil
 	}
-	d.lines = strings.Split(text, "\n")
 	for _, doc := range tree.Docs {
 		switch {
 		case doc.Body == nil || doc.Body.Type() == ast.NullType || doc.Body.Type() == ast.CommentType:
@@ -101,7 +109,8 @@ func (d *decoder) parse(text string) (body ast.Node) {
 func (d decoder) failAt(n ast.Node, format string, args ...any) {
 	pos := n.GetToken().Position
 	msg := fmt.Sprintf(format, args...)
-	if !d.redact && pos.Line >= 1 && pos.Line <= len(d.lines) && !mayHoldSecret(d.lines[pos.Line-1], d.fields) {
+	quotable := pos.Line >= 1 && pos.Line <= len(d.lines) && len(d.lines[pos.Line-1]) <= maxQuotedBytes
+	if quotable && !d.redact && !mayHoldSecret(d.lines[pos.Line-1], d.fields) {
 		msg += fmt.Sprintf("\n    %s\n    %*s", d.lines[pos.Line-1], pos.Column, "^")
 	}
 	d.fail("%s:%d:%d: %s", d.source, pos.Line, pos.Column, msg)
@@ -178,6 +187,11 @@ func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 	if advice := RemovedSetting(parent + key); advice != "" {
 		d.redact = true // a URL may hold a password
 		d.failAt(n, "%s%s: %s", parent, key, advice)
+		return
+	}
+	if len(d.errs) >= maxAdvisedErrors {
+		d.redact = true
+		d.failAt(n, "unknown key")
 		return
 	}
 	names := fieldKeys(fields)

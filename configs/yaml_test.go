@@ -12,6 +12,9 @@ func TestYAMLValuesAreReadAsWritten(t *testing.T) {
 		"a\tb":                               "a\tb",
 		"1\t0":                               "1\t0",
 		"\ta \t b\t# a\tcomment":             "a \t b",
+		"'a\u00a0b' # c\u200b":               "a\u00a0b",
+		"\"a\u200b\"":                        "a\u200b",
+		"|-\n        a\u00a0b":               "a\u00a0b",
 		"'a\tb'":                             "a\tb",
 		`"a\tb\uffff"`:                       "a\tb\uffff",
 		"\ufffd # Z\xfcrich":                 "\ufffd",
@@ -43,13 +46,26 @@ func TestYAMLValuesAreReadAsWritten(t *testing.T) {
 
 func TestYAMLErrorsNameTheirLine(t *testing.T) {
 	for line, want := range map[string]string{
-		"lisen: a":                "broker.yaml:5:1: unknown key",
-		"listen: Z\xfcrich":       "broker.yaml:5: invalid UTF-8",
-		"listen: 'Z\xfcrich'":     "broker.yaml:5: invalid UTF-8",
-		"listen: \"Z\xfcrich\"":   "broker.yaml:5: invalid UTF-8",
-		"queues: {Z\xfcrich: {}}": "broker.yaml:5: invalid UTF-8",
-		"listen: |\n  Z\xfcrich":  "broker.yaml:6: invalid UTF-8",
-		"listen: \"a\tb\"":        "broker.yaml:5: a tab in double quotes",
+		"lisen: a":                              "broker.yaml:5:1: unknown key",
+		"listen: Z\xfcrich":                     "broker.yaml:5: invalid UTF-8",
+		"listen: 'Z\xfcrich'":                   "broker.yaml:5: invalid UTF-8",
+		"listen: \"Z\xfcrich\"":                 "broker.yaml:5: invalid UTF-8",
+		"queues: {Z\xfcrich: {}}":               "broker.yaml:5: invalid UTF-8",
+		"listen: |\n  Z\xfcrich":                "broker.yaml:6: invalid UTF-8",
+		"storage:\n\tdir: a":                    "broker.yaml:6: a tab in the indentation",
+		"storage:\n  \tdir: a":                  "broker.yaml:6: a tab in the indentation",
+		"storage:\n \tdir: a":                   "broker.yaml:6: a tab in the indentation",
+		"storage:\n\t  dir: a":                  "broker.yaml:6: a tab in the indentation",
+		"storage:\n  dir: a\n\tmax_size: 1GB":   "broker.yaml:7: a tab in the indentation",
+		"storage:\n  dir: a\n  \tmax_size: 1GB": "broker.yaml:7: a tab in the indentation",
+		"frontends:\n\t- sqs":                   "broker.yaml:6: a tab in the indentation",
+		"frontends:\n  \t- sqs":                 "broker.yaml:6: a tab in the indentation",
+		"\tlisten: a":                           "broker.yaml:5: a tab in the indentation",
+		"listen:\u00a0a":                        "broker.yaml:5: a no-break space (U+00A0)",
+		"listen: a\u00a0# b":                    "broker.yaml:5: a no-break space (U+00A0)",
+		"storage:\n\u00a0\u00a0dir: a":          "broker.yaml:6: a no-break space (U+00A0)",
+		"queues: {a\u200b: {}}":                 "broker.yaml:5: a zero-width space (U+200B)",
+		"listen: \"a\tb\"":                      "broker.yaml:5: a tab in double quotes",
 	} {
 		for _, end := range []string{"\n", "\r\n"} {
 			text := strings.ReplaceAll("# one\n# Z\xfcrich\n# three\ndev: true\n"+line+"\n", "\n", end)
