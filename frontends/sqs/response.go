@@ -240,9 +240,14 @@ func (w *responseWriter) beginList(name string) {
 
 // emptyList writes a list that has no items. The output depends on the response format:
 //   - AWS JSON and XML leave the list out.
-//   - A Query client that asks for JSON in its Accept header gets null.
+//   - A Query client that asks for JSON in its Accept header gets null, as from AWS.
+//   - LocalStack's endpoint for peeking returns [].
 func (w *responseWriter) emptyList(name string) {
-	if w.wrapped {
+	switch {
+	case w.localStack:
+		w.beginList(name)
+		w.endList()
+	case w.wrapped:
 		w.collectionKey(name)
 		w.b = append(w.b, "null"...)
 	}
