@@ -350,7 +350,10 @@ func splitStructure(m *core.Message) error {
 		HTTP    jsontext.Value `json:"http"`
 		HTTPS   jsontext.Value `json:"https"`
 	}
-	if json.Unmarshal(m.Body, &members, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)) != nil {
+	switch err := json.Unmarshal(m.Body, &members, jsontext.AllowInvalidUTF8(true)); {
+	case errors.Is(err, jsontext.ErrDuplicateName):
+		return invalid("Message Structure - Duplicate keys are not allowed in JSON message body")
+	case err != nil:
 		return invalid("Message Structure - JSON message body failed to parse")
 	}
 	if members.Default.Kind() != '"' {

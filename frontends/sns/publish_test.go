@@ -191,6 +191,22 @@ func TestInterceptorsSeeTheTextForEachProtocol(t *testing.T) {
 	b.holds("q", "B")
 }
 
+func TestMessageStructureRefusesDuplicateKeys(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "q", raw)
+	const second = "PublishBatchRequestEntries.member.2."
+	for _, members := range []string{`"default":"b"`, `"sqs":"b","s\u0071s":"c"`, `"other":1,"other":1`} {
+		message := `{"default":"a",` + members + `}`
+		b.expect(b.try("Publish", topic, "MessageStructure=json", "Message="+message), badRequest)
+
+		entries := append(batch(topic, "valid"), second+"Id=b", second+"Message="+message, second+"MessageStructure=json")
+		b.expect(b.try("PublishBatch", entries...), badRequest)
+	}
+	b.call("Publish", topic, "MessageStructure=json", `Message={"default":"a","other":{"default":"b"}}`)
+	b.holds("q", "a")
+}
+
 func TestFIFOTopic(t *testing.T) {
 	b := new(broker).start(t)
 	topic := b.topic("t.fifo", "@ContentBasedDeduplication=true")
