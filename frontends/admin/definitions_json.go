@@ -6,9 +6,6 @@ import (
 	"encoding/json/v2"
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
-	"strings"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/queuesettings"
@@ -50,34 +47,4 @@ func (f jsonFile) decode(v any) error {
 
 func (f jsonFile) atOffset(offset int64, err error) error {
 	return fmt.Errorf("line %d: %w", 1+bytes.Count(f[:min(offset, int64(len(f)))], []byte("\n")), err)
-}
-
-var fieldPathPattern = regexp.MustCompile(`[\w.]+`)
-
-// locate adds the line of the value at a JSON pointer to err. If the error mentions a field or a list entry inside that
-// value, it adds the line of the most deeply nested one.
-func (f jsonFile) locate(pointer string, err error) error {
-	message := strings.NewReplacer("[", ".", "]", "").Replace(err.Error())
-	words := map[string]bool{}
-	for _, word := range fieldPathPattern.FindAllString(message, -1) {
-		words[word] = true
-	}
-	var offset int64
-	best := -1 // the depth of the value at offset
-	for d := jsontext.NewDecoder(bytes.NewReader(f)); ; {
-		token, end := d.ReadToken()
-		if end != nil {
-			return f.atOffset(offset, err)
-		}
-		if !jsontext.Pointer(pointer).Contains(d.StackPointer()) {
-			continue
-		}
-		inside := string(d.StackPointer())[len(pointer):]
-		key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(inside, "/settings"), "/"), "/", ".")
-		quoted := token.Kind() == '"' && key != "name" && strings.Contains(err.Error(), strconv.Quote(token.String()))
-		if depth := strings.Count(inside, "/"); depth > best && (inside == "" || words[key] || quoted) {
-			offset = d.InputOffset()
-			best = depth
-		}
-	}
 }
