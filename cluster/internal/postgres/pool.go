@@ -20,11 +20,12 @@ import (
 
 var (
 	errUnsynced  = fmt.Errorf("%w (set fsync to on)", sqllog.ErrUnsynced)
-	errOldServer = errors.New("the log requires PostgreSQL 14 or later")
+	errOldServer = errors.New("the log requires PostgreSQL 15 or later")
 	errCanceled  = errors.New("the wait for a synchronous replica was canceled")
 )
 
 const (
+	// The driver no longer supports version 14, but refusing it would stop a cluster in the middle of an upgrade.
 	minServerVersion = 14_00_00
 	connLifetime     = 10 * 365 * 24 * time.Hour // effectively unlimited, because reconnecting would delay appends
 )
