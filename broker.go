@@ -81,7 +81,7 @@ func (n *Node) Client() *core.Client { return (*node.Node)(n).Client() }
 func (n *Node) Config() configs.Config { return (*node.Node)(n).Config() }
 
 // Reload validates c and applies its reloadable settings, such as queues, policies and sqs.access_keys. Other settings
-// need a restart. If c is invalid, nothing changes. Files of users, permissions and keys are also reloaded when they
+// need a restart. If c is invalid, nothing changes. Like 'broker reload --yes', it undoes whatever c no longer declares. Files of users, permissions and keys are also reloaded when they
 // change.
 func (n *Node) Reload(c configs.Config) error { return (*node.Node)(n).Reload(c) }
 

@@ -8,8 +8,8 @@ import (
 
 // Queue declares a queue to create or update at startup and on reload.
 //
-// A nil or empty field leaves that setting unspecified. A new queue gets the default for that setting, and an existing
-// queue keeps its current value.
+// A nil or empty field leaves that setting to a policy, its default or a command. A value that an earlier configuration
+// declared is undone.
 //
 // The REST API and the CLI derive their queue settings from these fields.
 type Queue struct {

@@ -30,7 +30,7 @@ type queueTable struct {
 	memoryConfigs configCache // guarded by loadMu
 
 	holders      deadLetterHolders
-	trims        postponedTrims
+	postponed    postponedDiscards
 	discardsHeld atomic.Bool // changed under loadMu; see Catalog.HoldDiscards
 	uncleanBelow Seq         // lower numbers were assigned before the latest crash; set at startup
 

@@ -1,8 +1,6 @@
 package core
 
 import (
-	"sync"
-
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -29,45 +27,9 @@ func (q *queue) startTrimLocked() {
 	wait.Signal(t.wake)
 }
 
-// postponedTrims collects the queues whose limits are lowered during PostponeTrims.
-type postponedTrims struct {
-	mu      sync.Mutex
-	callers int
-	queues  []string
-}
-
-// postpone reports whether the queue must be trimmed later instead of now, and if so remembers it.
-func (p *postponedTrims) postpone(name string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.callers > 0 {
-		p.queues = append(p.queues, name)
-	}
-	return p.callers > 0
-}
-
-// PostponeTrims keeps a lowered limit from dropping messages until resume is called, unless the queue is written to. Call it
-// around a change of both policies and queues, whose intermediate state nobody has chosen.
-func (e *Engine) PostponeTrims() (resume func()) {
-	p := &e.queues.trims
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.callers++
-	return func() {
-		p.mu.Lock()
-		p.callers--
-		queues := p.queues
-		p.queues = nil
-		p.mu.Unlock()
-		for _, name := range queues {
-			e.trimQueue(name)
-		}
-	}
-}
-
 // trimQueue loads a queue and calls startTrimLocked. If that fails, the next publish to the queue trims it.
 func (e *Engine) trimQueue(name string) {
-	if e.queues.trims.postpone(name) {
+	if e.queues.postponed.addTrim(name) {
 		return
 	}
 	_ = e.withQueue(name, func(q *queue) error {

@@ -45,7 +45,7 @@ func (n *Node) openAdmin() (err error) {
 		Definitions:   n.definitions,
 		Enforcer:      enforcer{&n.access, n.plugins},
 		Exporters:     n.plugins.Exporters(),
-		Declared:      &n.queues,
+		Declared:      &n.declared,
 		Sessions:      n.plugins.SessionManagers(),
 		Activity:      n.activity,
 		Node:          n.describe,

@@ -91,7 +91,7 @@ func (n *Node) brokerAddresses(listener string) (list []plugins.BrokerAddress) {
 		}
 		return list
 	}
-	t := n.queues.term.Load() // unlike n.term, this is set before the first client logs in
+	t := n.declared.term.Load() // unlike n.term, this is set before the first client logs in
 	for _, b := range n.replica.AdvertisedBrokers(listener) {
 		var state router.State
 		if t != nil {

@@ -27,7 +27,7 @@ func bindingsOf(t *testing.T, node *broker.Node) (all []string) {
 	return all
 }
 
-// A node creates the configured bindings at startup. Removing a binding from the configuration does not delete it.
+// A node creates the configured bindings at startup, and removes those that have left the configuration.
 func TestConfiguredBindingsAreCreated(t *testing.T) {
 	dir, l := t.TempDir(), new(logs)
 	node := run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "x/+", Queue: "b"})...)
@@ -39,7 +39,7 @@ func TestConfiguredBindingsAreCreated(t *testing.T) {
 		t.Fatal(err)
 	}
 	node = run(t, withBindings(dir, l, configs.Binding{Filter: "x/#", Queue: "a"}, configs.Binding{Filter: "y", Queue: "a"})...)
-	if got, want := strings.Join(bindingsOf(t, node), ", "), "x/# a, y a, x/+ b"; got != want {
+	if got, want := strings.Join(bindingsOf(t, node), ", "), "x/# a, y a"; got != want {
 		t.Errorf("bindings %s, want %s", got, want)
 	}
 }

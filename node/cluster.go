@@ -60,7 +60,7 @@ func (n *Node) openReplica() error {
 		return errors.New("a program that embeds a cluster node, or a broker on a database, must import " +
 			"github.com/leasemq/broker/cluster/natsserver and pass broker.WithClustering(natsserver.Start) to broker.Run")
 	}
-	n.queues.openVersion(dir)
+	n.declared.version.open(n.config, n.log)
 	if err := n.admission.openDir(dir); err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ func (n *Node) updateDigests(admin configs.Admin) {
 		tokens = append(tokens, t.Name+":"+t.Role+":"+string(t.Secret))
 	}
 	add("admin.tokens", tokens)
-	declared := n.queues.current.Load()
+	declared := n.declared.current.Load()
 	if len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {
 		add("queues", []string{declared.version.Digest})
 	}

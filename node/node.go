@@ -50,7 +50,7 @@ type Node struct {
 
 	access   accessState
 	policies destinationPolicies
-	queues   declaredQueues
+	declared declaredState
 	reloads  reloadState
 	resetter resetter
 
@@ -134,8 +134,8 @@ func (n *Node) setConfig(c configs.Config) error {
 	}
 	n.config = c
 	n.plugins = set
-	n.queues.log = n.log
-	n.queues.set(c, set.Policy())
+	n.declared.log = n.log
+	n.declared.set(c, set)
 	n.reloads.start(c, set)
 	return nil
 }
@@ -244,6 +244,7 @@ func (n *Node) open() (err error) {
 	if err != nil {
 		return err
 	}
+	n.declared.version.open(n.config, n.log)
 	err = n.startStandalone(boot, nil)
 	if errors.Is(err, change.ErrCorrupt) {
 		err = fmt.Errorf("%w; restore a backup, or copy the readable data with %s",

@@ -32,7 +32,7 @@ type Options struct {
 	// Profiles, if set, serves /debug/pprof/ on the admin listener.
 	Profiles http.Handler
 	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.
-	Reload func(context.Context) (adminapi.Reloaded, error)
+	Reload func(ctx context.Context, confirmed bool) (adminapi.Reloaded, error)
 	// PlanReload is like Reload, but calls Node.PlanReload.
 	PlanReload func(context.Context) (adminapi.ReloadPlan, error)
 	// Load, if set, reads the configuration again for a [Standby].

@@ -99,10 +99,12 @@ func TestRedriveAllowPolicyAtStartup(t *testing.T) {
 
 	dir := t.TempDir()
 	var log logs
-	node, err := broker.Run(t.Context(), withQueues(dir, &log, dlqAllowing("dead"))...)
+	node, err := broker.Run(t.Context(), withQueues(dir, &log)...)
 	if err != nil {
 		t.Fatal(err)
 	}
+	command(t, node, "POST", "queues",
+		`{"name": "dead", "settings": {"sqs_attributes": {"RedriveAllowPolicy": "{\"redrivePermission\": \"denyAll\"}"}}}`)
 	if err := node.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -149,22 +149,24 @@ func (r *reloadState) reportFailure() {
 //   - It applies the quotas, the admin roles and tokens, the policies, and the declared queues and bindings.
 //   - It closes to anonymous clients the listeners that no longer allow them.
 //
-// Other settings in c do not take effect. A cluster node only compares the definitions in c with those of the cluster.
+// Other settings in c do not take effect. A cluster node only compares the definitions in c with those of the cluster. The
+// reload counts as confirmed, so it undoes everything that c no longer declares.
 func (n *Node) Reload(c configs.Config) error {
-	_, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil })
+	_, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil }, true)
 	return err
 }
 
-// ReloadFrom is like Reload for the configuration that load returns, and describes the outcome. If only a
-// part of the configuration was applied, the error is also in the result.
-func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result adminapi.Reloaded, err error) {
+// ReloadFrom is like Reload for the configuration that load returns, and describes the outcome. If only a part of the
+// configuration was applied, the result lists the errors. Unless it is confirmed, a reload leaves in effect what may be
+// missing from the configuration by accident; see package declared.
+func (n *Node) ReloadFrom(load func() (*configs.Loaded, error), confirmed bool) (result adminapi.Reloaded, err error) {
 	r := &n.reloads
 	sums := filewatch.Read(r.watched())
 	loaded, err := load()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {
-		result, err = n.reload(loaded.Config.With())
+		result, err = n.reload(loaded.Config.With(), confirmed)
 		err = loaded.Locate(err)
 	}
 	// Keep the error's text out of the audit log and the health details, because it could quote a secret.
@@ -198,7 +200,7 @@ func (n *Node) checkReloaded(c configs.Config) error {
 	)
 }
 
-func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
+func (n *Node) reload(c configs.Config, confirmed bool) (result adminapi.Reloaded, err error) {
 	for _, p := range n.plugins.All() {
 		if n.config.Section(p.Name()) != nil && c.Section(p.Name()) == nil {
 			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config",
@@ -221,26 +223,36 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	n.logEffectsOfFiles(applied.Admin)
 	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
-	if t := n.term.Load(); t != nil {
-		defer t.engine.PostponeTrims()()
-	}
-	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
-	edited := n.queues.set(c, n.plugins.Policy())
 	n.syncFiles()
 	n.logHints(configHints(c))
 	result.Hints = n.files.defined.hints(c)
-	result.Warnings = append(n.definitionProblems(), n.malformedLines()...)
-	var queuesErr error
-	if t := n.queues.term.Load(); t != nil && t.provisions() {
-		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
-		result.Warnings = append(result.Warnings, n.queues.problems.list()...)
-	} else {
-		result.Warnings = append(result.Warnings, n.provisionedElsewhere(c)...)
-	}
-	if err = errors.Join(err, queuesErr); err != nil {
-		result.Errors = strings.Split(err.Error(), "\n")
+	err = errors.Join(err, n.reloadDeclarations(applied, confirmed, &result))
+	result.Warnings = slices.Concat(n.definitionProblems(), n.malformedLines(), result.Warnings)
+	if err != nil {
+		result.Errors = append(strings.Split(err.Error(), "\n"), result.Errors...)
 	}
 	return result, err
+}
+
+// reloadDeclarations applies what c declares, if this node is responsible for that. It adds to the result what has changed,
+// and what is not in effect.
+func (n *Node) reloadDeclarations(c configs.Config, confirmed bool, result *adminapi.Reloaded) error {
+	if t := n.term.Load(); t != nil {
+		t.engine.PostponeDiscards()
+		defer t.engine.ResumeDiscards()
+	}
+	edited := n.declared.set(c, n.plugins)
+	t := n.declared.term.Load()
+	if t == nil || !t.provisions() {
+		result.Warnings = n.provisionedElsewhere(n.declared.current.Load(), edited)
+		return nil
+	}
+	p, err := t.provision(n.ctx, occasion{reload: true, edited: edited, confirmed: confirmed})
+	if p != nil {
+		p.describe(result)
+	}
+	result.Errors = n.declared.problems.list()
+	return err
 }
 
 // readDefinitions reads the definitions in c and its files. It marks the section of a plugin whose credentials are invalid as
@@ -272,15 +284,14 @@ func (n *Node) logMalformedLines() {
 	}
 }
 
-// provisionedElsewhere returns the warnings for a reload of a node that does not apply the declared queues.
-func (n *Node) provisionedElsewhere(c configs.Config) []string {
-	if len(c.Queues) == 0 || n.config.Cluster.Witness {
+// provisionedElsewhere returns the warnings for a reload of a node that does not apply the declarations.
+func (n *Node) provisionedElsewhere(d *declarations, edited bool) []string {
+	nothingToApply := d.empty && !edited
+	if nothingToApply || n.config.Cluster.Witness {
 		return nil
 	}
-	return []string{
-		fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too",
-			core.HomeShard),
-	}
+	return []string{fmt.Sprintf("queues, bindings and SNS topics change when the primary of shard %d reloads; "+
+		"reload that node too", core.HomeShard)}
 }
 
 // accessChanged applies the admin tokens, the revocation lists and the settings of reloaded plugins to the clients that
@@ -465,7 +476,7 @@ func (n *Node) reportFile(f configs.File, err error) {
 
 // unapplied describes where the node differs from its configuration.
 func (n *Node) unapplied() []string {
-	return slices.Concat(n.reloads.problems.list(), n.queues.problems.list(), n.definitionProblems(), n.malformedLines())
+	return slices.Concat(n.reloads.problems.list(), n.declared.problems.list(), n.definitionProblems(), n.malformedLines())
 }
 
 // checkConfiguration is the health check that reports what is unapplied. It never fails, because the node still
@@ -480,7 +491,7 @@ func (n *Node) checkConfiguration() (string, error) {
 
 // summarizeConfiguration is checkConfiguration for unauthenticated callers. It names no queue, topic or file.
 func (n *Node) summarizeConfiguration() (string, error) {
-	keys := append(n.reloads.problems.keys(), n.queues.problems.keys()...)
+	keys := append(n.reloads.problems.keys(), n.declared.problems.keys()...)
 	for _, p := range n.definitions.Problems() {
 		keys = append(keys, settingOf(p.Kind))
 	}

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,51 +9,108 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
-	"github.com/leasemq/broker/frontends/admin/queuesettings"
+	"github.com/leasemq/broker/internal/declared"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
-// PlanReload describes what ReloadFrom would do. It changes nothing.
+// PlanReload describes what a confirmed ReloadFrom would do. It changes nothing.
 func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.ReloadPlan, err error) {
 	loaded, err := load()
 	if err != nil {
 		return plan, err
 	}
 	c := loaded.Config.With()
-	policy := n.plugins.Policy()
 	if err := n.checkReloaded(c); err != nil {
 		return plan, withConfigHints(c, loaded.Locate(err))
 	}
 	plan.Result = n.planSettings(c)
-	declared := newDeclarations(c, policy)
-	var warnings []string
-	switch t := n.queues.term.Load(); {
-	case t == nil || !t.provisions():
-		warnings = n.provisionedElsewhere(c)
-	case n.queues.problems.has("version") && declared.version.Digest == n.queues.current.Load().version.Digest:
-		warnings = n.queues.problems.list() // see claimLatest
-	default:
-		plan.Queues = declared.byName
-		plan.Result.QueueChanges, warnings = declared.plan(n.ctx, t.engine.Client(core.Principal{Broker: true}))
-	}
 	files := n.readNextDefinitions(c)
 	plan.Result.Hints = definedFiles(files).hints(c)
 	plan.Effects = n.effectsOfFiles(files, c.Admin)
-	changed := n.definitions.PreviewSetFiles(files)
-	for _, p := range n.definitions.Differences(files) {
-		warnings = append(warnings, p.String())
+	plan.Policies = n.definitions.Policies()
+	differences := n.definitions.Differences(files)
+	if n.followsFiles() {
+		differences = slices.DeleteFunc(differences, func(p definitions.Problem) bool { return p.Kind.Followed() })
 	}
-	plan.Result.Warnings = append(plan.Result.Warnings, warnings...)
-	plan.Policies = n.definitions.Policies(changed...)
-	plan.PoliciesChanged = slices.ContainsFunc(changed, func(e definitions.Entry) bool {
-		return e.Kind == definitions.KindPolicy || e.Kind == definitions.KindPolicyOrder
-	})
+	for _, p := range differences {
+		plan.Result.Warnings = append(plan.Result.Warnings, p.String())
+	}
+	if err := n.planDeclarations(newDeclarations(c, n.plugins), &plan); err != nil {
+		plan.Result.Errors = append(plan.Result.Errors, err.Error())
+	}
 	return plan, nil
+}
+
+// maxListedLeftovers limits the effects that an operator is asked to confirm. The changes list them all.
+const maxListedLeftovers = 20
+
+// planDeclarations adds to the plan what a confirmed reload would do with the declarations, and why it needs a confirmation.
+func (n *Node) planDeclarations(next *declarations, plan *adminapi.ReloadPlan) error {
+	edited := !n.declared.current.Load().version.sameContent(next.version)
+	t := n.declared.term.Load()
+	if t == nil || !t.provisions() {
+		plan.Result.Warnings = append(plan.Result.Warnings, n.provisionedElsewhere(next, edited)...)
+		return nil
+	}
+	n.declared.applying.Lock()
+	defer n.declared.applying.Unlock()
+	version := n.declared.version
+	_, outdated, err := version.outdated(n.ctx, t.operator())
+	if err != nil {
+		return err
+	}
+	p := t.newProvisioner(next, edited || !outdated, n.followsFiles())
+	if edited {
+		p.doubtful = version.own.Restored
+	} else if outdated {
+		plan.Result.Errors = append(plan.Result.Errors, textOutdated)
+	}
+	withholdsPolicies, err := p.predict(n.ctx)
+	if err != nil {
+		return err
+	}
+
+	p.describe(&plan.Result)
+	for _, r := range p.pass.Refusals {
+		plan.Result.Errors = append(plan.Result.Errors, describeRefusal(r))
+	}
+	slices.Sort(plan.Result.Errors)
+	changes := p.policyChanges(p.pass.Undo)
+	plan.Policies = n.definitions.Policies(changes...)
+	plan.PoliciesChanged = len(changes) > 0
+	if p.queues != nil {
+		plan.Queues = p.queues.updates(p.pass.Undo)
+	}
+	plan.NeedsConfirmation = withholdsPolicies || len(p.held) > 0
+	plan.Effects = append(plan.Effects, leftoverEffects(p.held)...)
+	return nil
+}
+
+func leftoverEffects(held []declared.Departure) (effects []string) {
+	for _, d := range held {
+		effects = append(effects, d.Undo.Name()+" is no longer in the configuration, and is undone")
+	}
+	slices.Sort(effects)
+	if more := len(effects) - maxListedLeftovers; more > 0 {
+		effects = append(effects[:maxListedLeftovers], fmt.Sprintf("%d more entries are undone", more))
+	}
+	return effects
+}
+
+// settingDifferences returns the old and new values of the settings with the given keys.
+func settingDifferences(old, next configs.Config, keys []string) (all []adminapi.SettingDifference) {
+	for _, f := range old.Fields() {
+		if !slices.Contains(keys, f.Key) {
+			continue
+		}
+		if before, after := f.Difference(old, next); before != after {
+			all = append(all, adminapi.SettingDifference{Key: f.Key, Old: before, New: after})
+		}
+	}
+	return all
 }
 
 // readNextDefinitions returns the definitions that a reload would read from c and its files.
@@ -73,6 +129,7 @@ func (n *Node) planSettings(c configs.Config) adminapi.Reloaded {
 	defer r.mu.Unlock()
 	result := adminapi.Reloaded{Node: n.config.Node.Name}
 	_, result.Changed, result.NeedRestart = n.mergeReloaded(c, nil)
+	result.Differences = settingDifferences(r.applied, c, slices.Concat(result.Changed, result.NeedRestart))
 	result.NeedRestart = r.withClusterFiles(result.NeedRestart)
 	err := n.files.check(n.config, c, n.plugins)
 	for p, checker := range pluginhost.Implementing[plugins.FileChecker](n.plugins.Enabled()) {
@@ -89,40 +146,4 @@ func (n *Node) planSettings(c configs.Config) adminapi.Reloaded {
 		result.Errors = strings.Split(err.Error(), "\n")
 	}
 	return result
-}
-
-// plan describes the changes that a provisioner would attempt.
-func (d *declarations) plan(ctx context.Context, client *core.Client) (changes, warnings []string) {
-	for name, declared := range d.byName {
-		q, err := client.Queue(ctx, name)
-		if errors.Is(err, core.ErrNoQueue) {
-			changes = append(changes, "queue "+name+": would be created")
-			continue
-		}
-		if err != nil {
-			warnings = append(warnings, fmt.Sprintf("queue %s: %v", name, err))
-			continue
-		}
-		for _, c := range declared.Changes(q.Config) {
-			if queuesettings.Fixed(c.Key, q.Config.Kind == settings.KindFIFO) {
-				warnings = append(warnings,
-					fmt.Sprintf("queue %s: %s is %s and cannot be changed to %s", name, c.Key, c.Old, c.New))
-			} else {
-				changes = append(changes,
-					fmt.Sprintf("queue %s: %s would change from %s to %s", name, c.Key, c.Old, c.New))
-			}
-		}
-	}
-	selectors := d.existingSelectors(ctx, client)
-	for _, b := range d.bindings {
-		subject := fmt.Sprintf("binding of queue %s to %s", b.Queue, b.Filter)
-		if old, exists := selectors[[2]string{b.Queue, b.Filter}]; !exists {
-			changes = append(changes, subject+": would be created")
-		} else if old != b.Selector {
-			changes = append(changes, fmt.Sprintf("%s: selector would change from %q to %q", subject, old, b.Selector))
-		}
-	}
-	slices.Sort(changes)
-	slices.Sort(warnings)
-	return changes, warnings
 }

@@ -45,11 +45,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 // reloadWith reloads the node with its startup settings, changed by pairs of keys and values.
 func reloadWith(t *testing.T, n *broker.Node, pairs ...string) adminapi.Reloaded {
 	t.Helper()
-	c := n.Config()
-	for i := 0; i < len(pairs); i += 2 {
-		noError(t, c.Set(pairs[i], pairs[i+1]))
-	}
-	result, err := (*internal.Node)(n).ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil })
+	result, err := (*internal.Node)(n).ReloadFrom(loaderOf(t, n, pairs...), false)
 	noError(t, err)
 	return result
 }
@@ -61,6 +57,7 @@ func TestReloadAppliesDeclaredQueuesAndBindings(t *testing.T) {
 	result := reloadWith(t, n, "queues", "{a: {delay: 2s}, added: {}}", "policies", "[{match: added, priority: true}, {match: a, copy_to: [added]}]",
 		"topics.bindings", `[{filter: x, queue: a, selector: "n = 1"}, {filter: y, queue: added}]`)
 	want := `binding of queue a to x: selector changed from "" to "n = 1"; binding of queue added to y: created; ` +
+		"policy a: created with copy_to: added, match: a; policy added: created with match: added, priority: true; " +
 		"queue a: delay changed from 1s to 2s; queue added: created"
 	if got := strings.Join(result.QueueChanges, "; "); got != want {
 		t.Errorf("changes = %s, want %s", got, want)
@@ -70,14 +67,12 @@ func TestReloadAppliesDeclaredQueuesAndBindings(t *testing.T) {
 		t.Error("the reload resumed a paused queue")
 	}
 
-	// Removing a key, a queue or a binding from the configuration changes nothing.
-	if result := reloadWith(t, n, "queues", "{a: {}}", "topics.bindings", "[]"); result.QueueChanges != nil {
-		t.Errorf("changes = %q, want none", result.QueueChanges)
+	// A key that has left its section is undone, but an empty section may be an accident.
+	result = reloadWith(t, n, "queues", "{a: {}}", "topics.bindings", "[]")
+	if got, want := strings.Join(result.QueueChanges, "; "), "queue a: delay changed from 2s to 0s"; got != want {
+		t.Errorf("changes = %s, want %s", got, want)
 	}
-	wantSetting(t, n, "a", "delay", "2s explicit")
-	if got := strings.Join(bindingsOf(t, n), ", "); got != "x a, y added" {
-		t.Errorf("bindings = %s, want both", got)
-	}
+	wantBindings(t, n, "x a, y added")
 }
 
 func TestChangeOfDeclaredSettingIsReported(t *testing.T) {

@@ -147,11 +147,6 @@ func (n *Node) discardsUnder(ctx context.Context, policies []definitions.Entry) 
 	if t == nil {
 		return nil, core.ErrNotPrimary
 	}
-	return t.discardsUnder(ctx, policies)
-}
-
-// discardsUnder names the queues of which this shard would discard messages under other policies.
-func (t *term) discardsUnder(ctx context.Context, policies []definitions.Entry) (queues []string, err error) {
 	// As in destinationPolicies.set, the valid settings apply despite any error.
 	list, _ := decodePolicies(policies)
 	compiled, _ := queuesettings.CompilePolicies(list, t.node.plugins.Policy().SetAttributes)

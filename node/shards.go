@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/cluster/router"
-	"github.com/leasemq/broker/core"
 )
 
 // openRouter connects the term's engine to the other shards. A standalone node has no router.
@@ -41,24 +40,10 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 		Origin:       n.definitions,
 		SyncPolicies: n.definitions.Sync,
 		Provision: func(ctx context.Context) {
-			if _, err := t.provision(ctx, false); err != nil {
+			if _, err := t.provision(ctx, occasion{}); err != nil {
 				n.log.Error("applying the declared queues failed", "error", err)
 			}
 		},
 	})
 	return err
-}
-
-// provisions reports whether the term can apply the declared queues now.
-func (t *term) provisions() bool {
-	return t.engine.Shard() == core.HomeShard && (t.router == nil || t.router.Suspended() == nil)
-}
-
-// provision applies the queues and bindings that the configuration declares. Only the home shard does so, and it does
-// not wait for the other shards, which may not be running yet.
-func (t *term) provision(ctx context.Context, edited bool) (changes []string, err error) {
-	if t.engine.Shard() != core.HomeShard {
-		return nil, nil
-	}
-	return t.node.queues.apply(ctx, t.engine.Client(core.Principal{Broker: true}).Local(), edited)
 }

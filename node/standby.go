@@ -65,8 +65,10 @@ func (n *Node) lockSharedDir() error {
 	var standby *Standby
 	if err = dir.TryLock(dirlock.Write); errors.Is(err, dirlock.ErrLocked) {
 		standby = &Standby{node: n, config: n.config}
+		n.declared.version.joinShared(n.config)
 		err = standby.wait(dir)
 	}
+	n.declared.version.force = standby == nil // like any start of a standalone broker
 	if err != nil {
 		return err
 	}

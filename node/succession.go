@@ -20,8 +20,8 @@ func (n *Node) checkSuccession() error {
 	return nil
 }
 
-// applyOwnFiles gives the cluster of a single broker the definitions in that broker's files, as 'broker definitions apply'
-// would. Deploying such a broker is the operator's command; see ADR 41.
+// applyOwnFiles gives the cluster of a single broker the access rules in that broker's files, as 'broker definitions apply'
+// would. Its policies and quotas follow with the other declarations. Deploying such a broker is the operator's command; see ADR 41.
 //
 // Only the first term of a process does so. A later one could undo what a newer deployment or a command has revoked.
 func (t *term) applyOwnFiles(ctx context.Context) error {
@@ -30,10 +30,6 @@ func (t *term) applyOwnFiles(ctx context.Context) error {
 		return nil
 	}
 	plan := n.definitions.PlanOwnFiles()
-	if err := t.checkPolicyChanges(ctx, plan.Ops); err != nil {
-		n.log.Warn("policies in this broker's files were not applied", "reason", err)
-		plan.Ops = slices.DeleteFunc(plan.Ops, changesPolicies)
-	}
 	for _, effect := range n.access.plan(entriesOf(plan.Ops)).effects(ctx) {
 		n.log.Warn("edited files restrict access", "effect", effect)
 	}
@@ -50,26 +46,6 @@ func (t *term) applyOwnFiles(ctx context.Context) error {
 	}
 	n.appliedOwnFiles = true
 	return nil
-}
-
-// checkPolicyChanges returns an error if the policies that ops would leave are invalid, or would discard messages.
-func (t *term) checkPolicyChanges(ctx context.Context, ops []definitions.Op) error {
-	ops = slices.DeleteFunc(slices.Clone(ops), func(op definitions.Op) bool { return !changesPolicies(op) })
-	if len(ops) == 0 {
-		return nil
-	}
-	if _, err := t.node.access.check(ops...); err != nil {
-		return err
-	}
-	queues, err := t.discardsUnder(ctx, t.node.definitions.Policies(entriesOf(ops)...))
-	if err == nil && len(queues) > 0 {
-		return fmt.Errorf("they would discard messages of the queue %q; confirm that with 'broker definitions apply'", queues[0])
-	}
-	return err
-}
-
-func changesPolicies(op definitions.Op) bool {
-	return op.Kind == definitions.KindPolicy || op.Kind == definitions.KindPolicyOrder
 }
 
 // entriesOf returns the entries that ops would store.

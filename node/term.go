@@ -37,6 +37,8 @@ type term struct {
 	router   *router.Router    // nil on a standalone node
 	pausable *pluginhost.Group // the frontends that implement plugins.Pauser; a reset passes them to the next term
 	others   *pluginhost.Group
+
+	unfinished unfinishedDeclarations
 }
 
 // openTerm opens the engine, applies the declared queues and lets the plugins prepare. After an error nothing is left open.
@@ -53,9 +55,10 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 		return nil, err
 	}
 	o.HoldDiscards = n.replica != nil // until the router knows that the queue settings are current
+	o.PostponeDiscards = true         // until the declarations have been applied
 	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
-	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
-	o.Configured = n.queues.review
+	o.PermanentQueue = n.declared.isPermanent
+	o.Configured = n.declared.review
 	// This cannot fail: the setting was validated at startup.
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config})
 	db := n.store.db.Load()
@@ -83,14 +86,15 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 		err = t.importState(ctx) // before provision, so that no declared binding copies what it publishes
 	}
 	if err == nil {
-		n.queues.term.Store(t)
+		n.declared.term.Store(t)
 		if t.provisions() {
-			_, err = t.provision(ctx, false)
+			_, err = t.provision(ctx, occasion{})
 		}
 	}
 	if err != nil {
 		return nil, errors.Join(err, t.close())
 	}
+	engine.ResumeDiscards()
 	n.admitReusedNames(ctx)
 	n.warnOfOmittedChecks()
 	t.preparePlugins(ctx)
@@ -144,6 +148,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) error 
 		t.others.Go(t.finishUpgrade)
 	}
 
+	t.others.Go(t.reviewDeclarations)
 	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {
 		if err := t.startFrontend(p, frontend, relayed); err != nil {
 			return err
@@ -321,8 +326,8 @@ func (t *term) close() error {
 	t.node.policies.detach(t.engine)
 	t.node.definitions.Detach()
 	t.node.term.CompareAndSwap(t, nil)
-	t.node.queues.term.CompareAndSwap(t, nil)
-	defer t.node.queues.problems.clear() // only the primary knows whether they still exist
+	t.node.declared.term.CompareAndSwap(t, nil)
+	defer t.node.declared.problems.clear() // only the primary knows whether they still exist
 	idle := t.node.admin.SetEngine(nil)
 	t.node.store.setEngine(nil)
 	err := t.closeEngine()

@@ -29,13 +29,13 @@ func entryNeedsFormat(e definitions.Entry) bool {
 func (t *term) finishUpgrade(ctx context.Context) {
 	n := t.node
 	for wait.Tick(ctx.Done(), upgradePollInterval) {
-		waiting := n.policies.withheld.Load() != nil || n.queues.awaitsUpgrade.Load()
+		waiting := n.policies.withheld.Load() != nil || n.declared.awaitsUpgrade.Load()
 		if !waiting || t.engine.CheckFormat() != nil {
 			continue
 		}
 		n.policies.applyWithheld()
-		if n.queues.awaitsUpgrade.Load() && t.provisions() {
-			if _, err := t.provision(ctx, false); err != nil && ctx.Err() == nil {
+		if n.declared.awaitsUpgrade.Load() && t.provisions() {
+			if _, err := t.provision(ctx, occasion{}); err != nil && ctx.Err() == nil {
 				n.log.Error("applying the declared queues failed", "error", err)
 			}
 		}

@@ -49,7 +49,8 @@ func (d definitionFiles) importFile(
 	// A client that disconnects must not leave half an import.
 	r = r.WithContext(context.WithoutCancel(r.Context()))
 	defer a.engine.ReauthorizeStored() // the users of imported subscriptions may lack access
-	defer a.engine.PostponeTrims()()
+	a.engine.PostponeDiscards()
+	defer a.engine.ResumeDiscards()
 	err = im.begin(r, changes)
 	callerOf(r).recorded = false // the entries of the store do not cover queues and bindings
 	if err != nil {

@@ -3241,16 +3241,19 @@ components:
       - acknowledged
       type: object
     ReloadPreview:
-      description: How many stored messages a reload would discard, and the result that it would have.
+      description: How many stored messages a confirmed reload would discard, and the result that it would have.
       properties:
         effects:
-          description: What the reload stops, turns on or locks out.
+          description: What the reload stops, turns on, undoes or locks out.
           items:
             type: string
           type: array
         messages:
           format: int64
           type: integer
+        needs_confirmation:
+          description: Whether the reload has this result only with the parameter discard.
+          type: boolean
         partial:
           description: Some messages could not be counted, for example on an unreachable shard.
           type: boolean
@@ -3274,6 +3277,11 @@ components:
           items:
             type: string
           type: array
+        differences:
+          description: In a preview, the values of the settings in changed and need_restart, unless they are secret or queue_changes has the details.
+          items:
+            $ref: "#/components/schemas/SettingDifference"
+          type: array
         errors:
           description: Why a part of the configuration was not applied.
           items:
@@ -3296,12 +3304,12 @@ components:
           description: Name of the node that reloaded. Absent on a standalone node.
           type: string
         queue_changes:
-          description: What happened to queues and bindings.
+          description: What happened to queues, bindings, SNS topics, policies and quotas.
           items:
             type: string
           type: array
         warnings:
-          description: Declared queues and bindings that were not applied.
+          description: What needs attention, such as another node to reload.
           items:
             type: string
           type: array
@@ -3595,6 +3603,20 @@ components:
           type: array
       required:
       - sessions
+      type: object
+    SettingDifference:
+      description: The old and new value of a setting. Of a list of structured items, it has only those that differ.
+      properties:
+        key:
+          type: string
+        new:
+          type: string
+        old:
+          type: string
+      required:
+      - key
+      - old
+      - new
       type: object
     SettleRequest:
       additionalProperties: false
@@ -7939,8 +7961,15 @@ paths:
       x-required-role: admin
   /api/v1/reload:
     post:
-      description: The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was applied. Requires the admin role.
+      description: Without `discard`, the effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was applied. Requires the admin role.
       operationId: reloadConfiguration
+      parameters:
+      - description: Confirm the reload, so that it undoes everything that has left the configuration, even a whole section, and even if that discards messages.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:

@@ -175,7 +175,7 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 func TestReloadNeedsAConfigurationSource(t *testing.T) {
 	serve(t, nil, func(*admin.Options) {}).expect(404, "POST /api/v1/reload")
 	serve(t, nil, func(o *admin.Options) {
-		o.Reload = func(context.Context) (adminapi.Reloaded, error) { return adminapi.Reloaded{}, nil }
+		o.Reload = func(context.Context, bool) (adminapi.Reloaded, error) { return adminapi.Reloaded{}, nil }
 	}).expect(200, "POST /api/v1/reload")
 }
 

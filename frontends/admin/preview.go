@@ -14,7 +14,6 @@ import (
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
-	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 // maxListedLosses limits DiscardEstimate.Queues.
@@ -101,7 +100,7 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (adminapi
 	if err != nil {
 		return adminapi.ReloadPreview{}, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
 	}
-	preview := adminapi.ReloadPreview{Result: plan.Result, Effects: plan.Effects}
+	preview := adminapi.ReloadPreview{Result: plan.Result, Effects: plan.Effects, NeedsConfirmation: plan.NeedsConfirmation}
 	var req adminapi.EstimateRequest
 	for _, e := range plan.Policies {
 		req.Policies = append(req.Policies, apiPolicy(e))
@@ -123,16 +122,13 @@ func (a *backend) previewPlan(
 	var remote []inspect.Loss
 	partial := false
 	edits := map[string]func(*settings.QueueConfig) error{}
-	for name, declared := range plan.Queues {
+	for name, update := range plan.Queues {
 		q, err := a.client.Queue(r.Context(), name)
 		if err != nil {
 			continue // the reload creates the queue, or cannot change it
 		}
-		patch := declared.For(q.Config)
-		maps.DeleteFunc(patch, func(key string, _ any) bool {
-			return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO)
-		})
-		edits[name] = func(c *settings.QueueConfig) error { return patch.Apply(c, nil) }
+		patch := update.Patch(q.Config)
+		edits[name] = update.Apply
 		req.Queues = append(req.Queues, adminapi.QueueDefinition{Name: name, Settings: patch})
 		if !q.Placement.HomeOnly() && !plan.PoliciesChanged {
 			b, encodeErr := json.Marshal(patch)

@@ -17,7 +17,11 @@ func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (adminapi.Reload
 	if err := checkNoBody(r); err != nil {
 		return adminapi.Reloaded{}, err
 	}
-	result, err := s.options.Reload(r.Context())
+	confirmed, err := queryFlag(r, "discard")
+	if err != nil {
+		return adminapi.Reloaded{}, err
+	}
+	result, err := s.options.Reload(r.Context(), confirmed)
 	if err != nil && result.Errors == nil { // a partial reload has made changes, which must be shown and audited
 		if result.Node != "" {
 			err = fmt.Errorf("node %s: %w", result.Node, err)

@@ -83,7 +83,7 @@ type Options struct {
 	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
 	Backups Backups
 	// Reload serves /api/v1/reload. It is nil if the node has no configuration source to read again.
-	Reload func(context.Context) (adminapi.Reloaded, error)
+	Reload func(ctx context.Context, confirmed bool) (adminapi.Reloaded, error)
 	// PlanReload reads the configuration that Reload would apply. The function is optional.
 	PlanReload func(context.Context) (adminapi.ReloadPlan, error)
 	// Declared describes the queues that the configuration declares. It may be nil.

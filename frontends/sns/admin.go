@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 
 	"github.com/leasemq/broker/configs"
@@ -240,7 +239,7 @@ func (a *adminRequest) addSubscription() (any, error) {
 			return errNoTopic()
 		}
 		old := t.find(&want)
-		if old != nil && old.State == stateDeleted {
+		if old != nil && old.ended() {
 			old = nil
 		}
 		if err := a.checkVersion("the subscription", old.version()); err != nil {
@@ -315,16 +314,6 @@ func (a *adminRequest) changeSubscription(action string, change func(*subscripti
 		}
 		return change(sub)
 	})
-}
-
-// declaresTopic reports whether the configuration lists a topic.
-func (p *Plugin) declaresTopic(name string) bool {
-	return slices.ContainsFunc(*p.declared.Load(), func(t Topic) bool { return t.Name == name })
-}
-
-// declaresSubscription is like declaresTopic. A subscription outlasts its declaration if no topics are listed.
-func (p *Plugin) declaresSubscription(sub *subscription) bool {
-	return sub.Declared && p.declaresTopic(sub.Topic)
 }
 
 // publicID identifies a subscription in the admin API without revealing its ID, which is a secret.

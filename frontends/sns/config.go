@@ -22,7 +22,7 @@ type Config struct {
 	CAFile             string   `yaml:"ca_file" doc:"PEM file with the CA certificates to trust for HTTPS endpoints instead of the system's."`
 	SignQueueEnvelopes bool     `yaml:"sign_queue_envelopes" reload:"true" doc:"Sign the envelopes for queues, which takes far more processor time than the rest of a publish. If false, their Signature is a placeholder. Envelopes for HTTP and HTTPS endpoints are always signed."`
 	CertificateURLBase string   `yaml:"certificate_url_base" doc:"Prefix of SigningCertURL in messages, such as https://sns.us-east-1.amazonaws.com for libraries that accept only Amazon's hosts. If empty, it is that of the other URLs; see sqs.url_base."`
-	Topics             []Topic  `yaml:"topics" reload:"true" doc:"Topics to create or update at startup and on reload. A topic that is removed from this list is kept, but loses its declared subscriptions. If the list is absent or empty, nothing is removed."`
+	Topics             []Topic  `yaml:"topics" reload:"true" doc:"Topics to create or update at startup and on reload. A topic that is removed from this list is kept, but loses its declared attributes, tags and subscriptions."`
 }
 
 // Topic is a declared topic.
@@ -30,7 +30,7 @@ type Topic struct {
 	Name          string            `yaml:"name" required:"true" doc:"Name of the topic: 1-256 letters, digits, - or _. The suffix .fifo makes it a FIFO topic."`
 	Attributes    map[string]string `yaml:"attributes" doc:"Topic attributes by their SNS names, such as ContentBasedDeduplication."`
 	Tags          map[string]string `yaml:"tags" doc:"Tags of the topic."`
-	Subscriptions []Subscription    `yaml:"subscriptions" doc:"Subscriptions of the topic. A subscription that is removed from this list is deleted."`
+	Subscriptions []Subscription    `yaml:"subscriptions" doc:"Subscriptions of the topic. A subscription that is removed from this list gets no new messages."`
 }
 
 // Subscription is a declared subscription.

@@ -1,35 +1,59 @@
 package sns
 
 import (
-	"log/slog"
+	"maps"
 	"net/http/httptest"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/declared"
 )
 
-func TestAbsentTopicsSettingRemovesNothing(t *testing.T) {
-	b := &broker{config: Config{Topics: []Topic{{Name: "t", Subscriptions: []Subscription{{Queue: "q", Raw: true}}}}}}
-	b.start(t).queues("q")
-	b.call("ListTopics")
-	b.config.Topics = nil
-	b.start(t).call("Publish", "TopicArn="+topicARN+"t", "Message=m")
-	b.holds("q", "m")
+// applyDeclared does what the node does at a start or reload, if no confirmation is needed.
+func (b *broker) applyDeclared() {
+	b.t.Helper()
+	c := b.config
+	section := b.plugin.DeclaredSection(&c, b.client)
+	survey, err := section.Survey(b.t.Context(), b.declared)
+	b.ok(err)
+	pass := &declared.Pass{Undo: map[declared.Key]bool{}}
+	for _, d := range survey.Departures {
+		pass.Undo[d.Key] = !b.declared.NeedsConfirmation(survey, d, false)
+	}
+	b.ok(section.Apply(b.t.Context(), pass))
+	surveys := []declared.Survey{survey}
+	b.declared = declared.Memory(maps.Collect(maps.All(b.declared))).Before(surveys, false).After(surveys, pass)
 }
 
-func TestRemovalOfADeclaredSubscriptionIsLogged(t *testing.T) {
-	b := &broker{config: Config{Topics: []Topic{{Name: "t", Subscriptions: []Subscription{{Queue: "q"}}}}}}
-	b.start(t).status("")
-	var log strings.Builder
-	s := b.plugin.running.Load()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.host.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	s.declared.Store(&[]Topic{{Name: "t"}})
-	s.applyDeclared(t.Context())
-	if len(s.subscriptions) > 0 || !strings.Contains(log.String(), "topic=t protocol=sqs endpoint=q") {
-		t.Errorf("%d subscriptions remain, and the log is %q", len(s.subscriptions), &log)
+func TestEndingWebhookIsDeletedOnceItsMessagesAreSent(t *testing.T) {
+	e := new(endpoint)
+	server := httptest.NewServer(e)
+	defer server.Close()
+	hook := Topic{Name: "t", Subscriptions: []Subscription{{URL: configs.SecretURL(server.URL)}}}
+	b := (&broker{config: Config{AllowedEndpoints: []string{"127.0.0.1"}, Topics: []Topic{hook}}}).start(t)
+	received := func() []posted {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return e.requests
 	}
+	b.eventually("the confirmation", func() bool { return len(received()) == 1 })
+	b.call("ConfirmSubscription", "TopicArn="+topicARN+"t", "Token="+received()[0].Token)
+
+	b.config.AllowedEndpoints = nil // makes the message wait
+	b.reload()
+	b.call("Publish", "TopicArn="+topicARN+"t", "Message=m")
+	b.config.Topics = []Topic{{Name: "t"}}
+	b.reload()
+	b.start(t).equal("state", b.status("").Topics[0].Subscriptions[0].State, stateEnding)
+
+	b.config.AllowedEndpoints = []string{"127.0.0.1"}
+	b.reload()
+	b.eventually("the deletion", func() bool {
+		b.plugin.requestSweep()
+		return b.status("").Topics[0].SubscriptionCount == 0
+	})
+	b.equal("last message", received()[len(received())-1].Message, "m")
 }
 
 func TestAbsentAllowListKeepsTheMessagesOfWebhooks(t *testing.T) {

@@ -107,7 +107,7 @@ func (p *Plugin) Export(ctx context.Context) (objects [][]byte, err error) {
 			DataProtectionPolicy: r.DataProtectionPolicy,
 		}
 		for _, sub := range t.subscriptions {
-			if sub.State != stateDeleted {
+			if !sub.ended() {
 				e.Subscriptions = append(e.Subscriptions, sub.exported())
 			}
 		}
@@ -241,7 +241,7 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 		return errors.New("the name of the queue is reserved for internal queues")
 	case old == nil && sub.Protocol == protocolSMS && !im.host.Dev:
 		return errors.New("sms is accepted only in development mode")
-	case old == nil || old.State == stateDeleted:
+	case old == nil || old.ended():
 		r := sub.subscriptionRecord
 		r.URLBase = im.ownURL()
 		if r.User == nil && r.Imported && r.Operator == nil {

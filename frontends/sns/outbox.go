@@ -195,7 +195,7 @@ func (r *outboxRunner) deliver(
 	isNotice := len(d.Topic) == 0
 	paused := r.pauseReason(sub)
 	switch {
-	case !isNotice && sub.State != stateConfirmed:
+	case !isNotice && !sub.delivers():
 		client.Discards().AddInQueue(discard.SubscriptionEnded, sub.queue, 1)
 	case paused != "":
 		sub.outbox.lastError.Store(&deliveryError{"paused: " + paused, time.Now()})

@@ -111,7 +111,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	return host.Metrics.Register(p.attempts)
 }
 
-// Reload implements [plugins.Reloader]. The primary applies the declared topics in the background.
+// Reload implements [plugins.Reloader]. The node applies the declared topics; see DeclaredSection.
 func (p *Plugin) Reload(config any) error {
 	c := config.(*Config)
 	allowed, err := parseAllowList(c.AllowedEndpoints, p.host.Dev)
@@ -130,7 +130,6 @@ func (p *Plugin) Reload(config any) error {
 	}
 	p.signForQueues.Store(c.SignQueueEnvelopes)
 	p.declared.Store(new(c.Topics))
-	p.requestSweep()
 	return nil
 }
 
@@ -164,7 +163,7 @@ func (p *Plugin) OpenTopics(c *core.Client) (core.CallHandler, error) {
 	return s, nil
 }
 
-// Run implements [plugins.Runner]. It delivers to HTTP endpoints, applies reloaded settings and removes what has expired.
+// Run implements [plugins.Runner]. It delivers to HTTP endpoints and removes what has expired.
 func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	if p.host.Shard != core.HomeShard {
 		return nil

@@ -5,11 +5,8 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -62,8 +59,6 @@ type service struct {
 	names         []string                 // of all topics, sorted
 	subscriptions map[string]*subscription // by ID
 	outboxes      *outboxRunner            // nil while Run is not active
-	applied       *[]Topic                 // the value of Plugin.declared that was last applied without error
-	tried         *[]Topic                 // the value that was last applied, with or without error
 	lastID        int64                    // the time in the newest subscription ID
 }
 
@@ -138,7 +133,6 @@ func openService(p *Plugin, broker *core.Client) (*service, error) {
 		}
 		return nil, err
 	}
-	s.applyDeclared(context.Background())
 	return s, nil
 }
 
@@ -433,7 +427,7 @@ func (s *service) forgetSubscription(sub *subscription) {
 	sub.topic.subscriptions = slices.Delete(sub.topic.subscriptions, i, i+1)
 }
 
-// sweep applies the declared topics, deletes expired subscriptions and leftover queues, and replaces the queues of FIFO
+// sweep deletes expired and ended subscriptions and leftover queues, and replaces the queues of FIFO
 // topics that an operator has deleted. What fails is tried again by the next sweep.
 func (s *service) sweep(ctx context.Context) {
 	queues, err := s.broker.Queues(ctx, prefix, "", math.MaxInt32)
@@ -444,12 +438,13 @@ func (s *service) sweep(ctx context.Context) {
 	// Collect the steps first. Each may wait for a commit, so the lock is released between them to let requests run.
 	var steps []func()
 	s.mu.Lock()
-	s.applyDeclared(ctx)
 	used := make(map[string]bool) // a listed queue cannot belong to a later subscription, because IDs are not reused
 	for id, sub := range s.subscriptions {
 		used[sub.queue] = true
 		expired := sub.State != stateConfirmed && !sub.Declared && s.host.Now().UnixMilli() >= sub.TokenExpires
-		if expired {
+		if sub.State == stateEnding {
+			steps = append(steps, func() { _ = s.deleteIfEnded(ctx, s.subscriptions[id]) })
+		} else if expired {
 			steps = append(steps, func() {
 				if s.subscriptions[id] == sub {
 					_ = s.deleteSubscription(ctx, s.broker, sub)
@@ -488,106 +483,4 @@ func (s *service) repairTopic(ctx context.Context, name string) error {
 		return errNoTopic()
 	}
 	return s.declareFIFOQueue(ctx, &t.settings.Load().topicRecord)
-}
-
-// applyDeclared makes the topics and subscriptions agree with the configuration, unless that is unchanged. A
-// configuration without topics, as after a restore on another machine, says nothing about them.
-func (s *service) applyDeclared(ctx context.Context) {
-	declared := s.declared.Load()
-	if declared == s.applied || len(*declared) == 0 {
-		return
-	}
-	var errs error
-	keep := make(map[string]bool)
-	for _, t := range *declared {
-		if err := s.applyTopic(ctx, &t, keep); err != nil {
-			errs = errors.Join(errs, fmt.Errorf("topic %s: %w", t.Name, err))
-			keep[t.Name] = true // the IDs of its subscriptions may be unknown
-		}
-	}
-	for id, sub := range s.subscriptions {
-		if sub.Declared && !keep[id] && !keep[sub.Topic] {
-			errs = errors.Join(errs, s.deleteUndeclared(ctx, sub))
-		}
-	}
-	s.tried = declared
-	if errs == nil {
-		s.applied = declared
-	} else if ctx.Err() == nil {
-		s.host.Logger.Error("cannot apply the declared SNS topics; retrying", "error", errs)
-	}
-}
-
-// deleteUndeclared deletes a subscription that the configuration no longer lists.
-func (s *service) deleteUndeclared(ctx context.Context, sub *subscription) error {
-	if err := s.deleteSubscription(ctx, s.broker, sub); err != nil {
-		return err
-	}
-	s.host.Logger.Warn("SNS subscription removed, because sns.topics no longer lists it",
-		"topic", sub.Topic, "protocol", sub.Protocol, "endpoint", sub.loggedEndpoint())
-	return nil
-}
-
-// applyTopic applies one declared topic, and adds the IDs of its declared subscriptions to keep.
-func (s *service) applyTopic(ctx context.Context, declared *Topic, keep map[string]bool) error {
-	old := topicRecord{Name: declared.Name}
-	t := s.topic(declared.Name)
-	if t != nil {
-		old = t.settings.Load().topicRecord
-	}
-	r, err := declared.record(old)
-	if err == nil && (t == nil || !maps.Equal(r.Attributes, old.Attributes) || !maps.Equal(r.Tags, old.Tags)) {
-		err = s.saveTopic(ctx, s.broker, r)
-	}
-	if err != nil {
-		return err
-	}
-	for _, sub := range declared.Subscriptions {
-		id, failed := s.applySubscription(ctx, declared.Name, &sub)
-		keep[id] = true
-		err = errors.Join(err, failed)
-	}
-	return err
-}
-
-func (s *service) applySubscription(ctx context.Context, topic string, declared *Subscription) (id string, _ error) {
-	want, err := declared.record(s.aws, topic)
-	if err == nil {
-		err = s.authorize(s.broker, &want)
-	}
-	if err != nil {
-		return "", err
-	}
-	old := s.topic(topic).find(&want)
-	// An endpoint that has not confirmed is asked again at each start and reload, but not at each retry after an error.
-	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
-		r := old.subscriptionRecord
-		r.Attributes = want.Attributes
-		r.User = nil
-		r.DeadLetterUser = nil
-		r.Declared = true
-		if reflect.DeepEqual(r, old.subscriptionRecord) {
-			return r.ID, nil
-		}
-		return r.ID, s.saveSubscription(ctx, s.broker, r, "")
-	}
-	want.URLBase = s.ownURL()
-	if old != nil {
-		want.ID = old.ID
-	}
-	err = s.subscribe(ctx, s.broker, &want)
-	return want.ID, err
-}
-
-// ownURL returns the start of the URLs in the messages of a declared subscription.
-func (s *service) ownURL() string {
-	addrs := s.host.Addrs()
-	scheme := "http://"
-	addr := addrs["sqs"]
-	if addr == "" {
-		scheme = "https://"
-		addr = addrs["sqs_tls"]
-	}
-	toLocalhost := strings.NewReplacer("[::]", "localhost", "0.0.0.0", "localhost")
-	return cmp.Or(s.aws.URLBase, scheme+toLocalhost.Replace(cmp.Or(addr, "localhost")))
 }

@@ -129,7 +129,7 @@ func TestDeclaredTopicsFollowTheConfiguration(t *testing.T) {
 	b.holds("added", "b", "c")
 	b.holds("manual", "a", "b", "c")
 	b.call("GetSubscriptionAttributes", kept)
-	b.equal("display name", b.call("GetTopicAttributes", topic).attribute("DisplayName"), "d")
+	b.equal("display name", b.call("GetTopicAttributes", topic).attribute("DisplayName"), "")
 	b.equal("FifoTopic", b.call("GetTopicAttributes", topic+".fifo").attribute("FifoTopic"), "true")
 }
 

@@ -35,6 +35,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/internal/declared"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
@@ -79,6 +80,8 @@ type broker struct {
 	client *core.Client
 	url    string
 	stop   func()
+
+	declared declared.Memory
 }
 
 func (b *broker) ok(err error) {
@@ -139,6 +142,7 @@ func (b *broker) start(t testing.TB) *broker {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	if p := b.plugin; !b.disabled {
+		b.applyDeclared()
 		running.Go(func() { _ = p.Run(ctx, plugins.BrokerFor(p, engine)) })
 	}
 	b.stop = sync.OnceFunc(func() {
@@ -163,6 +167,7 @@ func (b *broker) reload() {
 	b.t.Helper()
 	c := b.config
 	b.ok(errors.Join(c.Validate(), b.plugin.Reload(&c)))
+	b.applyDeclared()
 }
 
 func (b *broker) eventually(what string, condition func() bool) {

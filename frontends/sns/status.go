@@ -52,7 +52,7 @@ type SubscriptionStatus struct {
 	Protocol string `json:"protocol"`
 	// Endpoint is the name of a queue, or a URL without its user, path and query, which may hold secrets.
 	Endpoint          string `json:"endpoint"`
-	State             string `json:"state"` // pending, confirmed or deleted
+	State             string `json:"state"` // pending, confirmed, ending or deleted
 	User              string `json:"user,omitzero"`
 	Operator          string `json:"operator,omitzero"` // the user of the admin API who subscribed a URL
 	Paused            string `json:"paused,omitzero"`   // why the messages for a URL wait

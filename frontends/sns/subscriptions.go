@@ -59,6 +59,7 @@ const (
 	statePending   = "pending"
 	stateConfirmed = "confirmed"
 	stateDeleted   = "deleted" // ended through its UnsubscribeURL; the endpoint can restore it until the token expires
+	stateEnding    = "ending"  // has left the configuration, and is deleted once its waiting messages have been sent
 )
 
 // subscriptionRecord is the stored form of a subscription.
@@ -108,6 +109,14 @@ type subscription struct {
 func (r *subscriptionRecord) isHTTP() bool {
 	return r.Protocol == protocolHTTP || r.Protocol == protocolHTTPS
 }
+
+// delivers reports whether the subscription's waiting messages are sent to its endpoint.
+func (r *subscriptionRecord) delivers() bool {
+	return r.State == stateConfirmed || r.State == stateEnding
+}
+
+// ended reports whether the subscription gets no new messages unless someone creates it again.
+func (r *subscriptionRecord) ended() bool { return r.State == stateDeleted || r.State == stateEnding }
 
 // arn returns the subscription's ARN in the region of its topic's ARN.
 func (r *subscriptionRecord) arn(topicARN string) string { return topicARN + ":" + r.ID }
@@ -332,6 +341,11 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 		r.ID = s.newID()
 	}
 	r.SecretID = old == nil || old.SecretID
+	if old != nil && old.State == stateEnding { // the endpoint has confirmed, and keeps its waiting messages
+		r.State = stateConfirmed
+		r.Authenticated = old.Authenticated
+		return s.saveSubscription(ctx, c, *r, "")
+	}
 	if r.Protocol == protocolSQS || r.Protocol == protocolSMS {
 		r.State = stateConfirmed
 		r.Authenticated = true
@@ -418,7 +432,7 @@ func subscribe(r *request) error {
 	switch {
 	case err != nil:
 		return inAttributes(err)
-	case old != nil && old.State != stateDeleted && !r.includes(old.Attributes, record.Attributes, given):
+	case old != nil && !old.ended() && !r.includes(old.Attributes, record.Attributes, given):
 		return invalid("Attributes Reason: Subscription already exists with different attributes")
 	case old != nil && old.State == statePending,
 		old != nil && old.Protocol == protocolSQS && old.User != nil && r.lapsed(old):
@@ -433,7 +447,7 @@ func subscribe(r *request) error {
 			return err
 		}
 		fallthrough
-	case old == nil || old.State == stateDeleted:
+	case old == nil || old.ended():
 		record.Imported = false
 		if record.User == nil {
 			record.setOperator(access.OperatorOf(r.ctx))

@@ -11,7 +11,7 @@ import (
 // Apply makes all changes or none, on behalf of a user of the API. It returns once they are stored and in effect on
 // this node, and waits briefly for the other nodes. On any node but the writer, it fails with ErrUnavailable.
 //
-// A standalone broker refuses to change an entry from a file. The error of a single Op is an *OpError.
+// A standalone broker refuses to change an entry that its files list. The error of a single Op is an *OpError.
 func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Result, err error) {
 	err = s.asWriter(ctx, func() error {
 		changed, err := s.plan(ops)
@@ -27,7 +27,10 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 			batch = append(batch, &record{Entry: e, Overrides: s.record(e.Key).file()})
 			result.Changed = append(result.Changed, e.Key)
 		}
-		return s.commit(ctx, batch, true)
+		if err := s.commit(ctx, batch, true); err != nil {
+			return err
+		}
+		return s.releaseLeftovers(result.Changed)
 	})
 	if err == nil {
 		err = s.RetireFormerHolders(ctx)
@@ -80,7 +83,7 @@ func (s *Store) check(op Op, old Entry) error {
 		return fmt.Errorf("%w: %s: use a JSON object of at most %d bytes", ErrInvalid, op.Key, MaxValueBytes)
 	case op.MustExist && old.Removed():
 		return fmt.Errorf("%s: %w", op.Key, ErrNotFound)
-	case !s.clustered && old.Source.File != "" && !bytes.Equal(old.Value, op.Value):
+	case !s.clustered && old.Source.File != "" && !bytes.Equal(old.Value, op.Value) && !s.leftOver(op.Key):
 		return fmt.Errorf("%s is %w: edit %s", op.Key, ErrFromFile, old.Source)
 	case op.Create && !old.Removed():
 		return fmt.Errorf("%s %w", op.Key, ErrExists)

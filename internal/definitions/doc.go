@@ -3,6 +3,7 @@
 // Every node has a [Store] with all entries in memory. The primary of shard 0, or a standalone broker, is the only
 // writer. The other nodes follow it.
 //
-// The files of a standalone broker apply at once. In a cluster, files seed the entries, which then change only through
+// The access rules in the files of a standalone broker apply at once, and its policies and quotas through
+// [Store.ApplyPending]. In a cluster, files seed the entries, which then change only through
 // [Store.Apply] and [Store.ApplyFiles]. ADR 41 gives the reasons.
 package definitions

@@ -34,8 +34,8 @@ func (f Files) index() fileEntries {
 }
 
 // SetFiles gives the store the current entries of this node's files. On a standalone broker, they take effect at once,
-// even on a full disk; call Sync next. A cluster node uses them only to seed a new cluster, and for Problems
-// and PlanOwnFiles.
+// even on a full disk, except for what Pending returns; call Sync next. A cluster node uses them only to seed a new
+// cluster, and for Problems and PlanOwnFiles.
 func (s *Store) SetFiles(f Files) {
 	first := s.ownFiles() == nil
 	changed := s.setFiles(f.index())
@@ -47,7 +47,7 @@ func (s *Store) SetFiles(f Files) {
 	}
 }
 
-// PreviewSetFiles returns the entries that SetFiles would change, including removed ones.
+// PreviewSetFiles returns the entries that SetFiles and ApplyPending would change, including removed ones.
 func (s *Store) PreviewSetFiles(f Files) (changed []Entry) {
 	if s.clustered {
 		return nil
@@ -125,7 +125,7 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 
 // PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries. If these files have
 // no users, access keys or roles, the operator manages access from elsewhere. The plan then removes no entry that the
-// operator has applied, unless these files have entries of its kind. Files without policies or quotas remove none.
+// operator has applied, unless these files have entries of its kind. It leaves policies and quotas to Pending.
 func (s *Store) PlanOwnFiles() FilePlan {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -135,9 +135,7 @@ func (s *Store) PlanOwnFiles() FilePlan {
 			return s.files[op.Kind] == nil && op.replaces.Source.Node == ""
 		})
 	}
-	plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool {
-		return s.files[op.Kind] == nil && slices.Contains([]Kind{KindPolicy, KindPolicyOrder, KindQuota}, op.Kind)
-	})
+	plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool { return op.Kind.Followed() })
 	plan.node = s.opts.Cluster.Node
 	return plan
 }

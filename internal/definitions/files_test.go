@@ -73,16 +73,22 @@ func TestOwnFilesWithoutCredentialsKeepAppliedEntries(t *testing.T) {
 	}
 }
 
-func TestOwnFilesWithoutASectionKeepItsEntries(t *testing.T) {
+func TestPoliciesAndQuotasOfOwnFilesChangeOnlyAsPending(t *testing.T) {
 	for _, kind := range []Kind{KindPolicy, KindQuota} {
-		a := newTestCluster(t).add(Cluster{Node: "a"}, content{Key{kind, "x"}: "1"})
-		a.SetFiles(Files{})
-		if plan := a.PlanOwnFiles(); len(plan.Ops) > 0 {
-			t.Errorf("without a section for the kind %s, the plan is %v, want none", kind, plan.Ops)
-		}
+		c := newTestCluster(t)
+		a := c.add(Cluster{Node: "a"}, content{Key{kind, "own"}: "1"})
+		c.apply(content{Key{kind, "own"}: "1", Key{kind, "applied"}: "1"}, false)
 		a.SetFiles(Files{kind: {}})
-		if plan := a.PlanOwnFiles(); len(plan.Ops) != 1 {
-			t.Errorf("with a section for the kind %s, the plan is %v, want the removal", kind, plan.Ops)
+		if plan := a.PlanOwnFiles(); len(plan.Ops) > 0 {
+			t.Errorf("for the kind %s, the plan is %v, want none", kind, plan.Ops)
+		}
+		pending := a.Pending(Files{})
+		if len(pending) != 1 || pending[0].Name != "own" || !pending[0].Removed() {
+			t.Fatalf("without a section for the kind %s, %v is pending, want the removal of the own entry", kind, pending)
+		}
+		must(t, a.ApplyPending(t.Context(), Files{}, pending))
+		if left := a.List(kind); len(left) != 1 || left[0].Name != "applied" {
+			t.Errorf("the entries of the kind %s are %v, want the one from other files", kind, left)
 		}
 	}
 }

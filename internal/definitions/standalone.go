@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// kindConfigured has an entry for each kind of definition that the files of a standalone broker had at its last start.
+// kindConfigured has an entry for each kind of access rule that the files of a standalone broker had at its last start.
 const kindConfigured Kind = "configured"
 
 // dropFileRecords deletes the entries of a cluster's files from a store that was restored standalone, and returns the other
-// records. It calls replaceOmitted for each kind of definition that came from files before, and no longer does.
+// records. It calls replaceOmitted for each kind of access rule that came from files before, and no longer does.
 func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
 	edits := map[string][]byte{}
 	before := map[Kind]string{}
@@ -28,17 +28,21 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 			kept = append(kept, r)
 		}
 	}
-	for _, kind := range []Kind{KindUser, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy} {
+	for _, kind := range []Kind{KindUser, KindAccessKey, KindPermission, KindRole} {
 		mark := Entry{Key: Key{kindConfigured, string(kind)}, Source: Source{File: s.ownFiles().path(kind)}}
 		if mark.Source.File != "" && (!marked[kind] || before[kind] != mark.Source.File) {
 			edits[mark.storedName()] = Encode(mark)
 		} else if mark.Source.File == "" && before[kind] != "" {
 			edits[mark.storedName()] = nil
-			for _, r := range s.replaceOmitted(kind, before[kind], stored) {
+			for _, r := range s.replaceOmitted(kind, before[kind]) {
 				edits[r.storedName()] = r.encoded
 				kept = append(kept, r)
 			}
 		}
+	}
+	if r := s.lastPoliciesOfCluster(stored); r != nil {
+		edits[r.storedName()] = r.encoded
+		kept = append(kept, r)
 	}
 	if len(edits) == 0 {
 		return kept, nil
@@ -68,7 +72,7 @@ func (s *Store) followFiles() error {
 	if err := s.rememberExternal(); err != nil {
 		return err
 	}
-	return s.rememberPolicies()
+	return s.rememberFollowed()
 }
 
 // removeShadowed removes the entries from the API that a standalone broker's files have replaced. They would otherwise

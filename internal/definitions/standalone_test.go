@@ -2,24 +2,8 @@ package definitions
 
 import (
 	"log/slog"
-	"strings"
 	"testing"
 )
-
-func TestStartWarnsAboutPoliciesAndQuotasThatAreNoLongerConfigured(t *testing.T) {
-	var log strings.Builder
-	storage := memoryStorage{}
-	for _, c := range []content{{{KindPolicy, "p"}: "1", {KindQuota, "ann"}: "1"}, nil} {
-		s := New(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		s.SetFiles(c.files("/etc/file"))
-		must(t, s.Open(t.Context(), storage))
-	}
-	for _, kind := range []Kind{KindPolicy, KindQuota} {
-		if !strings.Contains(log.String(), "kind="+string(kind)+" file=/etc/file") {
-			t.Errorf("the log has no warning for the kind %s: %s", kind, &log)
-		}
-	}
-}
 
 // startStandalone opens a store whose files have the given content.
 func startStandalone(t *testing.T, storage Storage, c content) *Store {
@@ -30,25 +14,26 @@ func startStandalone(t *testing.T, storage Storage, c content) *Store {
 	return s
 }
 
-func TestStartWithoutTheFileKeepsItsPolicies(t *testing.T) {
-	storage := memoryStorage{}
-	file := content{{KindPolicy, "p"}: "1"}
-	expect := func(when string, s *Store, want int) {
-		t.Helper()
-		if got := s.Count(KindPolicy); got != want {
-			t.Errorf("%s: %d policies, want %d", when, got, want)
+func TestPoliciesAndQuotasStayUntilTheirRemovalIsApplied(t *testing.T) {
+	for _, kind := range []Kind{KindPolicy, KindQuota} {
+		storage := memoryStorage{}
+		expect := func(when string, s *Store, want int) {
+			t.Helper()
+			if got := s.Count(kind); got != want {
+				t.Errorf("%s: %d entries of the kind %s, want %d", when, got, kind, want)
+			}
 		}
-	}
-	startStandalone(t, storage, file)
-	expect("first start without the file", startStandalone(t, storage, nil), 1)
-	expect("second start without the file", startStandalone(t, storage, nil), 1)
+		startStandalone(t, storage, content{{kind, "p"}: "1"})
+		expect("first start without the file", startStandalone(t, storage, nil), 1)
+		s := startStandalone(t, storage, nil)
+		s.SetFiles(Files{})
+		must(t, s.Sync(t.Context()))
+		expect("second start and a reload without the file", s, 1)
 
-	s := startStandalone(t, storage, file)
-	expect("with the file again", s, 1)
-	s.SetFiles(Files{})
-	must(t, s.Sync(t.Context()))
-	expect("after a reload has removed the policy", s, 0)
-	expect("at the next start", startStandalone(t, storage, nil), 0)
+		must(t, s.ApplyPending(t.Context(), Files{}, s.Pending(Files{})))
+		expect("after the removal", s, 0)
+		expect("at the next start", startStandalone(t, storage, nil), 0)
+	}
 }
 
 func TestStartWithoutTheFileKeepsItsChecksOn(t *testing.T) {

@@ -133,6 +133,9 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 			s.trusted = false
 		}
 		s.merge(stored)
+		if !s.clustered {
+			s.recallFollowed()
+		}
 		if err := writeChunks(set, s.missingFrom(stored)); err != nil {
 			return err
 		}

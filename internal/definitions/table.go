@@ -19,14 +19,15 @@ type table struct {
 	updating    sync.Mutex // held from a change until the subscribers have it
 	subscribers []func([]Entry)
 
-	mu       sync.RWMutex
-	records  map[Kind]map[string]*record
-	files    fileEntries
-	entries  map[Kind]map[string]*Entry // those in effect
-	version  uint64                     // the highest of any record
-	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
-	problems *[]Problem                 // cached; nil after a change that can affect them
-	holders  holderIndex
+	mu         sync.RWMutex
+	records    map[Kind]map[string]*record
+	configured fileEntries                // the node's files
+	files      fileEntries                // equals configured, except for the policies and quotas of a standalone broker; see Pending
+	entries    map[Kind]map[string]*Entry // those in effect
+	version    uint64                     // the highest of any record
+	digest     uint64                     // the sum of the records' hashes; equal on nodes with equal records
+	problems   *[]Problem                 // cached; nil after a change that can affect them
+	holders    holderIndex
 }
 
 // Origin returns the random ID of the cluster whose definitions are in effect on this node, or "" if they have none. It does
@@ -241,7 +242,12 @@ func (t *table) affectsProblemsLocked(r *record) bool {
 // setFiles replaces the node's own files, and returns the entries in effect that this changes.
 func (t *table) setFiles(files fileEntries) []Entry {
 	return t.update(func() []Entry {
+		former := t.files
+		t.configured = files
 		t.files = files
+		if former != nil && !t.clustered {
+			t.files = withFormer(files, former)
+		}
 		return t.resolveAllLocked()
 	})
 }

@@ -267,6 +267,9 @@ func CheckRestored(dir, node string) error {
 	return err
 }
 
+// WasRestored reports whether a restore has prepared dir for a cluster node.
+func WasRestored(dir string) bool { return exists(filepath.Join(dir, restoredNode)) }
+
 func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)

@@ -32,10 +32,11 @@ var ReloadConfiguration = Operation[None, Reloaded]{
 	Role: RoleAdmin, Action: "config.reload",
 	ID: "reloadConfiguration", Tag: "node",
 	Summary: "Reload this node's configuration",
-	Description: "The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was " +
-		"applied.",
-	Result: "The configuration was reloaded, except for what `errors` lists.",
-	Errors: []int{404},
+	Description: "Without `discard`, the effect is that of SIGHUP. The status is 400 if the configuration is invalid " +
+		"and nothing was applied.",
+	Parameters: []Parameter{undoLeftovers},
+	Result:     "The configuration was reloaded, except for what `errors` lists.",
+	Errors:     []int{404},
 }
 
 var PreviewReload = Operation[None, ReloadPreview]{
@@ -46,20 +47,23 @@ var PreviewReload = Operation[None, ReloadPreview]{
 	Result:  "The estimate. Nothing was changed.",
 }
 
-// ReloadPreview says how many stored messages a reload would discard, and the result that it would have.
+// ReloadPreview says how many stored messages a confirmed reload would discard, and the result that it would have.
 type ReloadPreview struct {
 	DiscardEstimate
 	Result  Reloaded `json:"result"`
-	Effects []string `json:"effects,omitempty"` // what the reload stops, turns on or locks out
+	Effects []string `json:"effects,omitempty"` // what the reload stops, turns on, undoes or locks out
+	// Whether the reload has this result only with the parameter discard.
+	NeedsConfirmation bool `json:"needs_confirmation,omitzero"`
 }
 
 // ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
 type ReloadPlan struct {
-	Result          Reloaded
-	Effects         []string            // see Outcome
-	Policies        []definitions.Entry // all policies after the reload, in order of precedence
-	PoliciesChanged bool
-	Queues          map[string]*queuesettings.Declaration
+	Result            Reloaded
+	Effects           []string            // see Outcome
+	Policies          []definitions.Entry // all policies after the reload, in order of precedence
+	PoliciesChanged   bool
+	Queues            map[string]queuesettings.Update
+	NeedsConfirmation bool // see ReloadPreview
 }
 
 // Reloaded is the result of a reload.
@@ -67,14 +71,23 @@ type Reloaded struct {
 	// Name of the node that reloaded. Absent on a standalone node.
 	Node         string   `json:"node,omitempty"`
 	Changed      []string `json:"changed"`       // keys of the settings that have a new value
-	QueueChanges []string `json:"queue_changes"` // what happened to queues and bindings
+	QueueChanges []string `json:"queue_changes"` // what happened to queues, bindings, SNS topics, policies and quotas
 	NeedRestart  []string `json:"need_restart"`  // keys of the changed settings that need a restart
-	Warnings     []string `json:"warnings"`      // declared queues and bindings that were not applied
+	Warnings     []string `json:"warnings"`      // what needs attention, such as another node to reload
 	Errors       []string `json:"errors"`        // why a part of the configuration was not applied
 	// Whether the node was started without a configuration file.
 	NoFile bool `json:"no_file,omitzero"`
 	// Hints for names that have the spelling of another protocol.
 	Hints []string `json:"hints,omitempty"`
+	// In a preview, the values of the settings in changed and need_restart, unless they are secret or queue_changes has the details.
+	Differences []SettingDifference `json:"differences,omitempty"`
+}
+
+// SettingDifference holds the old and new value of a setting. Of a list of structured items, it has only those that differ.
+type SettingDifference struct {
+	Key string `json:"key"`
+	Old string `json:"old"`
+	New string `json:"new"`
 }
 
 // Checks says which access checks are on.

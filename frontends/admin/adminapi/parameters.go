@@ -77,6 +77,13 @@ var (
 		Type:   "boolean",
 		Schema: "default: false",
 	}
+	undoLeftovers = Parameter{
+		Name: "discard",
+		Description: "Confirm the reload, so that it undoes everything that has left the configuration, even a whole " +
+			"section, and even if that discards messages.",
+		Type:   "boolean",
+		Schema: "default: false",
+	}
 	ifVersion = Parameter{
 		Name: "if_version",
 		Description: "Fail with definition_changed unless the resource still has this version or source.version. " +

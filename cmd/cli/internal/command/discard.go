@@ -27,20 +27,19 @@ func AddAcceptFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().BoolP("yes", "y", false, "accept the loss; required even at a terminal")
 }
 
-// ConfirmDiscards runs the preview of a request, and asks for confirmation if the request would discard messages
-// or, as only a reload can, have other effects.
-func ConfirmDiscards[In any, Out adminapi.DiscardEstimate | adminapi.ReloadPreview](ctx context.Context, std Streams,
-	c *Client, op adminapi.Operation[In, Out], body In,
+// ConfirmDiscards runs the preview of a request, and asks for confirmation if the request would discard messages.
+func ConfirmDiscards[In any](
+	ctx context.Context, std Streams, c *Client, op adminapi.Operation[In, adminapi.DiscardEstimate], body In,
 ) error {
-	var preview adminapi.ReloadPreview // includes the fields of a DiscardEstimate
-	err := Call(ctx, c, adminapi.Operation[In, adminapi.ReloadPreview](op), body, &preview)
+	var estimate adminapi.DiscardEstimate
+	err := Call(ctx, c, op, body, &estimate)
 	if HasExitCode(err, ExitUsage) {
 		return nil // the request is invalid, and its own failure is more precise
 	}
 	if err != nil {
 		return err
 	}
-	if what := AnnouncePreview(std.Err, preview); what != "" {
+	if what := AnnouncePreview(std.Err, adminapi.ReloadPreview{DiscardEstimate: estimate}); what != "" {
 		return Confirm(std, what)
 	}
 	return nil

@@ -1,7 +1,9 @@
 package operate
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -15,26 +17,27 @@ func NewReloadCommand(std command.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reload",
 		Short: "Make a running node reload its configuration",
-		Long: "The effect is that of SIGHUP. Prints what changed, or the errors with their file and line. In a cluster,\n" +
+		Long: "Applies the configuration, and undoes what has left it. Prints what changed, or the errors with their file\n" +
+			"and line. Unlike SIGHUP, it asks before it discards messages, and can undo a whole section. In a cluster,\n" +
 			"reload each node; " +
 			"users, keys, roles, permissions, quotas and policies need 'broker definitions apply' instead.",
 		Args: cobra.NoArgs,
 	}
 	c := command.AddClient(cmd)
 	out := command.AddOutput(cmd, std.Out, "table")
-	yes := command.AddDiscardFlag(cmd)
-	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change and what would be discarded")
+	yes := cmd.Flags().BoolP("yes", "y", false,
+		"do not ask for confirmation if messages would be discarded, clients stopped or leftovers undone")
+	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change, be undone or be discarded")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
 		if *dryRun {
 			return previewReload(cmd.Context(), std, c, out)
 		}
-		if !*yes {
-			if err := command.ConfirmDiscards(cmd.Context(), std, c, adminapi.PreviewReload, nil); err != nil {
-				return err
-			}
+		reload, err := confirmReload(cmd.Context(), std, c, *yes)
+		if err != nil {
+			return err
 		}
 		var res adminapi.Reloaded
-		if err := command.Call(cmd.Context(), c, adminapi.ReloadConfiguration, nil, &res); err != nil {
+		if err := command.Call(cmd.Context(), c, reload, nil, &res); err != nil {
 			return err
 		}
 		t := describeReload(std, res, "changed")
@@ -56,6 +59,33 @@ func NewReloadCommand(std command.Streams) *cobra.Command {
 	return cmd
 }
 
+// confirmReload asks for any confirmation that the reload needs, and returns the request to send.
+func confirmReload(
+	ctx context.Context, std command.Streams, c *command.Client, yes bool,
+) (adminapi.Operation[adminapi.None, adminapi.Reloaded], error) {
+	reload := adminapi.ReloadConfiguration
+	var preview adminapi.ReloadPreview
+	if err := command.Call(ctx, c, adminapi.PreviewReload, nil, &preview); err != nil {
+		if yes || command.HasExitCode(err, command.ExitUsage) {
+			return reload, nil // the reload's own failure is more precise
+		}
+		return reload, err
+	}
+	if !yes {
+		what := command.AnnouncePreview(std.Err, preview)
+		if what == "" {
+			return reload, nil
+		}
+		if err := command.Confirm(std, what); err != nil {
+			return reload, err
+		}
+	}
+	if preview.NeedsConfirmation { // an earlier release refuses the parameter
+		reload = command.With(reload, "discard", "true")
+	}
+	return reload, nil
+}
+
 // describeReload prints the warnings of a reload, and returns its changes. The verb follows each setting's key.
 func describeReload(std command.Streams, res adminapi.Reloaded, verb string) command.Table {
 	if res.NoFile {
@@ -69,8 +99,17 @@ func describeReload(std command.Streams, res adminapi.Reloaded, verb string) com
 			"warning: these changes need a restart: %s\n", strings.Join(res.NeedRestart, ", "))
 	}
 	var t command.Table
+	values := map[string]string{}
+	for _, d := range res.Differences {
+		values[d.Key] = fmt.Sprintf(" from %s to %s", cmp.Or(d.Old, "nothing"), cmp.Or(d.New, "nothing"))
+	}
 	for _, key := range res.Changed {
-		t.Add(key + ": " + verb)
+		t.Add(key + ": " + verb + values[key])
+	}
+	for _, key := range res.NeedRestart {
+		if values[key] != "" {
+			t.Add(key + ": a restart would change it" + values[key])
+		}
 	}
 	for _, change := range res.QueueChanges {
 		t.Add(change)

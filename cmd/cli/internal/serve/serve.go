@@ -185,7 +185,7 @@ func (r reloader) onSignal(ctx context.Context, signals <-chan os.Signal) {
 	for {
 		select {
 		case <-signals:
-			_, _ = r.reload(ctx) // logs the outcome
+			_, _ = r.reload(ctx, false) // logs the outcome
 		case <-ctx.Done():
 			return
 		}
@@ -222,7 +222,7 @@ func (r reloader) plan(ctx context.Context) (adminapi.ReloadPlan, error) {
 }
 
 // reload reloads the configuration. If the new one is invalid, the current one stays in effect.
-func (r reloader) reload(ctx context.Context) (outcome adminapi.Reloaded, err error) {
+func (r reloader) reload(ctx context.Context, confirmed bool) (outcome adminapi.Reloaded, err error) {
 	select {
 	case n := <-r.idle:
 		defer func() { r.idle <- n }()
@@ -231,7 +231,7 @@ func (r reloader) reload(ctx context.Context) (outcome adminapi.Reloaded, err er
 		outcome, err = n.ReloadFrom(func() (_ *configs.Loaded, err error) {
 			loaded, err = r.load()
 			return loaded, err
-		})
+		}, confirmed)
 		outcome.NoFile = r.noFile
 		if slices.Contains(outcome.Changed, "log.level") {
 			_ = r.level.UnmarshalText([]byte(loaded.Config.Log.Level)) // the reload has validated it
