@@ -23,6 +23,13 @@ type tb interface {
 	Fatal(args ...any)
 }
 
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // mustOpen opens a database. The caller must close it.
 func mustOpen(t tb, o Options) (*DB, change.Boot) {
 	t.Helper()

@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"crypto/rand"
 	"errors"
+	"io/fs"
 	"math"
 	"runtime"
 	"sync"
@@ -27,6 +29,8 @@ const (
 	runReserveShare   = 12
 	floorShare        = 8 // the floor, below which there is no room, is 1/8 of the run file's size
 	reserveRetryDelay = 10 * time.Second
+	// reserveVerifyDelay gives the file system time to count a new file's blocks. ZFS does so every few seconds.
+	reserveVerifyDelay = time.Minute
 )
 
 // Reserve holds disk space in advance for a node's store and replication log, and releases it when the disk fills up.
@@ -42,12 +46,15 @@ type Reserve struct {
 	held       map[string]bool // by file name; a file without an entry may be left from an earlier process
 	retryAt    time.Time       // no space is reserved before this time
 	allocating bool            // a call of adjust is creating a file, without holding mu
+
+	unverified map[string]uint64 // sizes of the files whose blocks are to be counted at verifyAt
+	verifyAt   time.Time
 }
 
 // NewReserve returns a reserve that keeps its files in o.Dir and is sized for a store with the given options. It does
 // not touch the disk.
 func NewReserve(o Options) *Reserve {
-	r := &Reserve{o: o.withDefaults(), held: map[string]bool{}}
+	r := &Reserve{o: o.withDefaults(), held: map[string]bool{}, unverified: map[string]uint64{}}
 	r.ceiling.Store(math.MaxUint64)
 	return r
 }
@@ -135,6 +142,7 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 		r.release(runReserveName)
 		return true
 	}
+	r.verifyLocked()
 	name := startReserveName
 	size := start
 	for range 2 {
@@ -163,6 +171,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 			if !r.held[name] {
 				return true
 			}
+			r.unverified[name] = size
+			r.verifyAt = time.Now().Add(reserveVerifyDelay)
 			usage.AvailBytes -= size
 		}
 		name = runReserveName
@@ -176,6 +186,7 @@ func (r *Reserve) path(name string) string { return r.o.FS.PathJoin(r.o.Dir, nam
 // release deletes a file of the reserve. A failure leaves the disk full, which the writers report.
 func (r *Reserve) release(name string) {
 	r.held[name] = false
+	delete(r.unverified, name)
 	if r.o.FS.Remove(r.path(name)) == nil {
 		r.o.Logger.Warn("disk is full; releasing reserved space", "file", r.path(name))
 	}
@@ -188,14 +199,46 @@ func (r *Reserve) allocate(name string, size uint64) error {
 	if err != nil {
 		return err
 	}
-	if runtime.GOOS != "linux" || f.Fd() == vfs.InvalidFd || f.Preallocate(0, int64(size)) != nil {
-		var info vfs.FileInfo
-		if info, err = f.Stat(); err == nil {
-			zeros := make([]byte, logAheadBytes)
-			for at := info.Size(); at < int64(size) && err == nil; at += logAheadBytes {
-				_, err = f.WriteAt(zeros, at)
-			}
-		}
+	preallocated := runtime.GOOS == "linux" && f.Fd() != vfs.InvalidFd && f.Preallocate(0, int64(size)) == nil
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+	case isHollow(info, size): // ZFS, for one, reports success without allocating anything
+		err = writeIncompressible(f, 0, size)
+	case !preallocated:
+		err = writeIncompressible(f, uint64(info.Size()), size)
 	}
 	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// isHollow reports whether a file is known to occupy clearly less than size bytes. File systems with parity count roughly.
+func isHollow(info fs.FileInfo, size uint64) bool {
+	allocated, known := allocatedBytes(info)
+	return known && allocated < size-size/8
+}
+
+// writeIncompressible fills a part of f with random data, which a file system can neither compress nor deduplicate.
+func writeIncompressible(f vfs.File, from, to uint64) error {
+	block := make([]byte, logAheadBytes)
+	for at := from; at < to; at += logAheadBytes {
+		_, _ = rand.Read(block) // never fails
+		if _, err := f.WriteAt(block, int64(at)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// verifyLocked warns once about each new file that holds no space, although allocate has succeeded.
+func (r *Reserve) verifyLocked() {
+	if len(r.unverified) == 0 || time.Now().Before(r.verifyAt) {
+		return
+	}
+	for name, size := range r.unverified {
+		if info, err := r.o.FS.Stat(r.path(name)); err == nil && isHollow(info, size) {
+			r.o.Logger.Warn("the file system does not keep reserved space; "+
+				"set storage.max_size, because the broker may not recover from a full disk", "file", r.path(name))
+		}
+	}
+	clear(r.unverified)
 }
