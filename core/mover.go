@@ -146,6 +146,7 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 		return true
 	})
 	e.seq.End()
+	e.auditMatches(&r.MoveTask)
 	if final.Delete {
 		e.life.Log.Info("message deletion finished", "queue", final.Source, "count", final.Moved)
 	}

@@ -35,7 +35,7 @@ const (
 	backupNameChars = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_."
 )
 
-// downloadWait bounds how long a download waits for another one to end, and for a standby to catch up.
+// downloadWait bounds how long a download waits for another one to end, and any backup for a standby to catch up.
 const downloadWait = 30 * time.Second
 
 // backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node. A backup of a
@@ -102,7 +102,15 @@ func (b *backups) Create(name string) (adminapi.Backup, error) {
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return adminapi.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
-	err := b.checkpoint(partial, b.replicated && b.anonymous())
+	anonymous := b.replicated && b.anonymous() // as when the request was admitted
+	warning, err := b.catchUp(context.Background())
+	if err != nil {
+		return adminapi.Backup{}, err
+	}
+	if warning != "" {
+		b.log.Warn("backup may be outdated", "backup", name, "reason", warning)
+	}
+	err = b.checkpoint(context.Background(), partial, anonymous)
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
@@ -131,7 +139,7 @@ func (b *backups) Download(ctx context.Context, begin func(size int64, warning s
 	}
 	dir := filepath.Join(b.dir, backupDownload)
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := b.checkpoint(dir, anonymous); err != nil {
+	if err := b.checkpoint(ctx, dir, anonymous); err != nil {
 		return err
 	}
 	files, err := archive.List(dir)
@@ -162,7 +170,7 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 			}
 		}
 	}
-	return "", fmt.Errorf("%w: this node is behind the primary; download the backup from %s",
+	return "", fmt.Errorf("%w: this node is behind the primary; take the backup on %s",
 		admin.ErrClusterState, st.Primary)
 }
 
@@ -170,7 +178,7 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 //
 // A standby's store can be newer than its definitions. If the request was admitted without a login, checkpoint therefore
 // fails if the store requires one.
-func (b *backups) checkpoint(dir string, anonymous bool) error {
+func (b *backups) checkpoint(ctx context.Context, dir string, anonymous bool) error {
 	db := b.store.db.Load()
 	if db == nil {
 		return fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
@@ -186,12 +194,9 @@ func (b *backups) checkpoint(dir string, anonymous bool) error {
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
-	_, err := db.Checkpoint(dir)
+	err := db.Backup(ctx, dir, core.PruneErased)
 	if err == nil && anonymous {
 		err = b.checkUnsecured(records)
-	}
-	if err == nil && b.replicated {
-		err = offline.MakeStandalone(dir, b.log)
 	}
 	if err == nil && b.shard != core.HomeShard {
 		err = offline.WriteShardFile(dir, b.shard)

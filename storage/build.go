@@ -58,7 +58,7 @@ func (r *Raw) Close() error { return r.db.Close() }
 //
 // The store is durable once Build succeeds. The error wraps change.ErrDiskFull if the disk has no room for it.
 func Build(ctx context.Context, o Options, clean bool, fill func(put func(key, value []byte) error) error) (err error) {
-	o.Profile = Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20}
+	o.Profile = copyProfile()
 	o = o.withDefaults()
 	checkRoom := func() error {
 		if usage, err := o.FS.GetDiskUsage(o.FS.PathDir(o.Dir)); err == nil && usage.AvailBytes < buildFreeBytes {
@@ -101,11 +101,15 @@ func Build(ctx context.Context, o Options, clean bool, fill func(put func(key, v
 	return commit()
 }
 
-// applyRaw durably writes and closes a batch. It does not wait for Pebble once the database has failed, because that call
-// may then block forever.
+// applyRaw durably writes and closes a batch.
 func (d *DB) applyRaw(batch *pebble.Batch) error {
+	return d.unlessFailed(func() error { return errors.Join(d.pebble.Apply(batch, pebble.Sync), batch.Close()) })
+}
+
+// unlessFailed makes a call to Pebble. It stops waiting once the database has failed, because the call may then block forever.
+func (d *DB) unlessFailed(call func() error) error {
 	done := make(chan error, 1)
-	go func() { done <- errors.Join(d.pebble.Apply(batch, pebble.Sync), batch.Close()) }()
+	go func() { done <- call() }()
 	select {
 	case err := <-done:
 		return err

@@ -244,7 +244,7 @@ func (d *DB) open() (change.Boot, error) {
 	if d.opts.SharedDir != nil {
 		go d.guard.watchPath()
 	}
-	if !d.opts.Memory {
+	if !d.opts.Memory && !d.opts.frozen {
 		go d.scrub()
 	}
 	return boot, nil

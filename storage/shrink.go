@@ -70,7 +70,7 @@ func (s *shrinker) close() {
 // run makes one pass for the deletions from before Open, and further passes on request.
 func (s *shrinker) run(ctx context.Context) {
 	defer close(s.done)
-	for s.db.pause(ctx, shrinkDelay, nil) == nil && s.db.Damage() == nil {
+	for !s.db.opts.frozen && s.db.pause(ctx, shrinkDelay, nil) == nil && s.db.Damage() == nil {
 		if !s.pass(ctx) {
 			continue
 		}

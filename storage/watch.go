@@ -94,7 +94,9 @@ func (w *watcher) check() {
 	w.updateRoom(left)
 	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.maxLogBytes())/4))
 	w.checkLog()
-	w.db.reclaim.maybeStart()
+	if !w.db.opts.frozen {
+		w.db.reclaim.maybeStart()
+	}
 }
 
 // measureStore updates the store's size, and what depends on it.

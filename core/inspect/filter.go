@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,6 +69,20 @@ func (f *Filter) NeedsFormat8() bool {
 func (f *Filter) IsZero() bool {
 	return len(f.IDs)+len(f.States)+len(f.Outcomes) == 0 && f.MinAge == 0 && f.MaxAge == 0 && !f.NeedsFormat8() &&
 		f.Text == "" && strings.TrimSpace(f.Selector) == "" && f.Group == "" && f.Source == "" && f.Cause == ""
+}
+
+// redactedID is the only condition of a redacted Filter. Every release can read it, and it selects no ordinary message.
+const redactedID = "ID:redacted"
+
+// Redact replaces the conditions, which can quote a message, with one that only shows that there was a filter. It reports
+// whether f has changed.
+func (f *Filter) Redact() bool {
+	redacted := Filter{IDs: []string{redactedID}}
+	if f.IsZero() || reflect.DeepEqual(*f, redacted) {
+		return false
+	}
+	*f = redacted
+	return true
 }
 
 // Matcher is a compiled Filter. A message matches if it passes Key, Headers, Body and Delivery. The tests are

@@ -19,9 +19,9 @@ var (
 
 var errNoStore = errors.New("this node stores no messages on disk: it is a witness, or runs with --memory")
 
-// backupTimeout is the time limit for creating a backup. It must be long enough to flush the store, hard-link its table
-// files and copy its write-ahead log.
-const backupTimeout = 10 * time.Minute
+// backupTimeout is the time limit for creating a backup. It must be long enough to read a large store, and to rewrite
+// the files that hold deleted data.
+const backupTimeout = 2 * time.Hour
 
 // Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.
 type Backups interface {

@@ -3,10 +3,8 @@
 package offline
 
 import (
-	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -68,13 +66,4 @@ func HasStore(dir string) bool {
 // copyProfile has small caches, for a copy of a store that is opened only to convert it.
 func copyProfile() storage.Profile {
 	return storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20}
-}
-
-// MakeStandalone converts the checkpoint in dir from a replicated store to a standalone store.
-func MakeStandalone(dir string, log *slog.Logger) error {
-	db, _, err := storage.Open(storage.Options{Dir: dir, Replicated: true, Logger: log, Profile: copyProfile()})
-	if err != nil {
-		return err
-	}
-	return errors.Join(db.MakeStandalone(), db.Close())
 }

@@ -3,7 +3,6 @@ package commit
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -271,13 +270,11 @@ func (t *BodyStore) markDead(batch *Batch) {
 
 // Load reads the stored segments and their reference counts. New bodies are never added to these segments.
 func (t *BodyStore) Load(store change.Store) error {
-	from, err := record.ReadSeq(store, record.EraseFrom)
-	if errors.Is(err, change.ErrCorrupt) {
-		from = 1 // erasing more than was asked for costs only time
-	} else if err != nil {
+	from, err := readEraseFrom(store)
+	if err != nil {
 		return err
 	}
-	t.eraseFrom = change.QID(from)
+	t.eraseFrom = from
 	var bad error
 	err = store.Segments(func(id change.QID, value []byte) bool {
 		var live int64

@@ -1,6 +1,8 @@
 package commit
 
 import (
+	"errors"
+
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 )
@@ -62,4 +64,13 @@ func (t *BodyStore) putEraseFrom(batch *Batch, from change.QID) {
 	} else {
 		batch.Put(record.PutSeq(record.EraseFrom, change.Seq(from)))
 	}
+}
+
+// readEraseFrom returns the value of record.EraseFrom, or 0.
+func readEraseFrom(store change.Index) (change.QID, error) {
+	from, err := record.ReadSeq(store, record.EraseFrom)
+	if errors.Is(err, change.ErrCorrupt) {
+		return 1, nil // erasing more than was asked for costs only time
+	}
+	return change.QID(from), err
 }

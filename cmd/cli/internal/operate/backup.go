@@ -145,9 +145,8 @@ func newBackupCreateCommand(std command.Streams, c *command.Client) *cobra.Comma
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a backup without stopping the broker",
-		Long: "The backup includes every write acknowledged so far. It uses hard links, so it takes little space at\n" +
-			"first, but the broker cannot reclaim the linked files while it exists. Copy it to another disk, then\n" +
-			"remove it.",
+		Long: "The backup includes every write acknowledged so far. It hard-links the files that hold no deleted\n" +
+			"data, and the broker cannot reclaim those while it exists. Copy it to another disk, then remove it.",
 		Args: cobra.ExactArgs(1),
 	}
 	out := command.AddOutput(cmd, std.Out, "table")

@@ -1,0 +1,60 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/commit"
+)
+
+// PruneErased deletes what has been erased but is still stored: the data that an engine removes in the background, and the
+// filters that earlier releases kept with finished tasks. It is meant for the copy of a store that becomes a backup, which
+// no engine may be using. Reads need not see the edits that were passed to write.
+func PruneErased(store Store, write func(change.Edit) error) error {
+	var failure error
+	err := store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
+		if t, err := decodeMoveTask(value); err == nil && t.redactIfFinished() {
+			failure = write(t.put())
+		}
+		return failure == nil
+	})
+	if err := errors.Join(err, failure); err != nil {
+		return err
+	}
+	return commit.PruneErased(store, write)
+}
+
+// redactIfFinished forgets the filter's values once the task has no more use for them. It reports whether t has changed.
+func (t *moveTask) redactIfFinished() bool { return !t.State.Active() && t.Filter.Redact() }
+
+// redactStoredTask removes the filter that an earlier release has kept with a finished task.
+func (e *Engine) redactStoredTask(t *moveTask) error {
+	if !t.redactIfFinished() {
+		return nil
+	}
+	batch, err := e.seq.Begin()
+	if err != nil {
+		return err
+	}
+	defer e.seq.End()
+	batch.Put(t.put())
+	return nil
+}
+
+// auditMatches records how many messages matched the filter of a task that has ended. Only the admin API offers filters,
+// and its entry for the task's start names the operator.
+func (e *Engine) auditMatches(t *MoveTask) {
+	if t.Filter.IsZero() {
+		return
+	}
+	entry := audit.Entry{
+		Kind: audit.Changed, Protocol: "admin", Action: "task.finish", Resource: t.Source,
+		Reason: fmt.Sprintf("task %x: %d matched the filter", uint64(t.ID), t.ToMove),
+	}
+	if t.History {
+		entry.Resource += " (history)"
+	}
+	e.audit.Record(entry)
+}
