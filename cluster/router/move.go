@@ -68,6 +68,9 @@ func (m *moveRecord) active() bool {
 	return slices.ContainsFunc(m.Shares, func(s moveShare) bool { return s.State.Active() })
 }
 
+// redactIfFinished forgets the filter's values once no share needs them. It reports whether m has changed.
+func (m *moveRecord) redactIfFinished() bool { return !m.active() && m.Options.Filter.Redact() }
+
 // task sums the shares.
 func (m *moveRecord) task() core.MoveTask {
 	t := core.MoveTask{ID: m.ID, MoveOptions: m.Options, StartedAt: m.StartedAt}
@@ -302,7 +305,8 @@ func (v *mover) update(ctx context.Context, key string, edit func(*moveRecord) b
 		return nil, nil
 	}
 	m := records[0]
-	if edit(m) {
+	edited := edit(m)
+	if m.redactIfFinished() || edited {
 		err = v.router.putRecord(ctx, key, m)
 	}
 	if err == nil && !m.active() {
@@ -337,6 +341,8 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 			obsolete = append(obsolete, m)
 		} else if m.active() {
 			v.active[m.key()] = struct{}{}
+		} else if m.redactIfFinished() { // an earlier release has finished the task
+			err = errors.Join(err, v.router.putRecord(ctx, m.key(), m))
 		}
 	}
 	dropErr := v.drop(obsolete) // even if the list is incomplete

@@ -205,3 +205,18 @@ func TestShareThatStartsLateLeavesNewerMessages(t *testing.T) {
 	}
 	f.wantStored("dead", 0, 0)
 }
+
+func TestFinishedTaskForgetsItsFilterOnEveryShard(t *testing.T) {
+	f := newRedriveFixture(t, 2)
+	f.startMove(1, core.MoveOptions{Source: "dead", Delete: true, Filter: inspect.Filter{Text: "m"}})
+	tasks := []core.MoveTask{f.awaitMove(2, "dead", core.MoveCompleted)}
+	f.wantStored("dead", 0, 0, 0)
+	for shard := range 3 {
+		tasks = append(tasks, f.localMoves(shard, "dead")...)
+	}
+	for _, task := range tasks {
+		if task.Filter.IsZero() || task.Filter.Text != "" {
+			t.Errorf("the filter is %+v, want a redacted one", task.Filter)
+		}
+	}
+}

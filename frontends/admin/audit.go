@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -89,14 +90,19 @@ func (s *Server) recordRead(r *http.Request) {
 	c.reads = false
 	e := c.entry(audit.Read, c.action, "")
 	query := r.URL.Query()
-	absent := func(name string) bool { return !query.Has(name) }
 	if e.Resource == "" {
 		e.Resource = cmp.Or(query.Get("filter"), r.URL.Path)
-	} else if used := slices.DeleteFunc(adminapi.FilterParameters(), absent); len(used) > 0 {
-		slices.Sort(used)
-		e.Reason = "search by " + strings.Join(used, ", ") // without the values, which are message content
+	} else if used := conditionNames(query); used != "" {
+		e.Reason = "search by " + used
 	}
 	s.options.Audit.Record(e)
+}
+
+// conditionNames lists the conditions of a message filter. It leaves out their values, which are message content.
+func conditionNames(filter url.Values) string {
+	used := slices.DeleteFunc(adminapi.FilterParameters(), func(name string) bool { return len(filter[name]) == 0 })
+	slices.Sort(used)
+	return strings.Join(used, ", ")
 }
 
 // recordChange writes an audit log entry for a request that may have changed the broker's state.
@@ -105,13 +111,17 @@ func (s *Server) recordChange(c *caller, status int) {
 	case c.forwarded || c.dryRun || c.recorded:
 		// Record nothing. If this node relayed the request, the primary writes the audit log entry.
 	case status < http.StatusBadRequest:
-		s.options.Audit.Record(c.entry(audit.Changed, c.action, ""))
+		s.options.Audit.Record(c.entry(audit.Changed, c.action, c.reason))
 	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage,
 		status == http.StatusUnauthorized,
 		c.incomplete:
 		// An interrupted request can still take effect, so record it too. If it were not recorded, a client could hide
 		// a change by disconnecting early.
-		s.options.Audit.Record(c.entry(audit.Changed, c.action, fmt.Sprintf("outcome unknown (status %d)", status)))
+		reason := fmt.Sprintf("outcome unknown (status %d)", status)
+		if c.reason != "" {
+			reason += "; " + c.reason
+		}
+		s.options.Audit.Record(c.entry(audit.Changed, c.action, reason))
 	}
 }
 

@@ -85,6 +85,7 @@ type caller struct {
 
 	action     string // the route's action
 	resource   string // name of the queue or other resource that the request acts on, for the audit log
+	reason     string // details of a change, for the audit log
 	dryRun     bool   // the request changes nothing, so it is not audited as a change
 	reads      bool   // the request is a read whose audit log entry has not been written yet
 	recorded   bool   // the store of definitions has audited the changes

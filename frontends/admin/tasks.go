@@ -59,7 +59,11 @@ func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (a
 	if err != nil {
 		return adminapi.Task{}, err
 	}
-	return apiTask(&t), nil
+	task := apiTask(&t)
+	if c := callerOf(r); task.Filtered {
+		c.reason = fmt.Sprintf("task %s: %s", task.ID, c.reason) // the entry for the task's end has the same ID
+	}
+	return task, nil
 }
 
 func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
@@ -124,8 +128,7 @@ func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 		c.resource += " -> " + req.Destination
 	}
 	if req.Filter != nil {
-		filter, _ := json.Marshal(req.Filter) // it was just decoded from JSON
-		c.resource += " " + string(filter)
+		c.reason = "filter by " + conditionNames(req.Filter.Query())
 	}
 }
 

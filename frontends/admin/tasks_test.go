@@ -127,7 +127,31 @@ func TestDryRunIsNotAuditedAsADeletion(t *testing.T) {
 	}
 	n.want(200, "GET", moves, "", nil) // the audit log entry follows the response
 	log, err := os.ReadFile(file.Name())
-	if err != nil || strings.Count(string(log), "message.delete") != 1 || !strings.Contains(string(log), "secret") || strings.Contains(string(log), "task.start") {
-		t.Errorf("audit log (error %v):\n%swant one deletion with its filter", err, log)
+	if err != nil || strings.Count(string(log), "message.delete") != 1 || strings.Contains(string(log), "secret") || strings.Contains(string(log), "task.start") {
+		t.Errorf("audit log (error %v):\n%swant one deletion without its search text", err, log)
+	}
+}
+
+func TestAuditLogNamesTheConditionsOfATaskWithoutTheirValues(t *testing.T) {
+	log := &auditLog{t: t}
+	n := start(t, log.attach)
+	n.create("to", "")
+	const filter = `"filter":{"text":"private","loose_text":"private","selector":"a = 'private'","group":"private","cause":"private"}`
+	for queue, request := range map[string]string{
+		"deleted":  `"delete":true`,
+		"erased":   `"delete":true,"history":true`,
+		"moved":    `"destination":"to"`,
+		"replayed": `"history":true`,
+		"redriven": `"rate":1`,
+	} {
+		n.want(201, "POST", "/api/v1/queues", `{"name":"`+queue+`","settings":{"history":"1h"}}`, nil)
+		var task adminapi.Task
+		n.want(201, "POST", queuePath(queue, "tasks"), "{"+request+","+filter+"}", &task)
+		n.want(200, "GET", queuePath(queue, "tasks"), "", nil) // the audit log entry follows the response
+		entries := strings.Join(log.take(), "\n")
+		want := `reason="task ` + task.ID + `: filter by cause, group, loose_text, selector, text"`
+		if strings.Contains(entries, "private") || !strings.Contains(entries, want) {
+			t.Errorf("audit log:\n%s\nwant %s, and no value", entries, want)
+		}
 	}
 }
