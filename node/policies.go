@@ -29,8 +29,9 @@ type destinationPolicies struct {
 
 func checkPolicies(c configs.Config, s *pluginhost.Set) error {
 	policies, err := queuesettings.CompilePolicies(c.Policies, s.Policy().SetAttributes)
+	compiled := err == nil && policies != nil
 	err = errors.Join(err, queuesettings.CheckOverflow(c.Policies))
-	if err != nil || policies == nil || len(policies.DeadLetterQueues()) == 0 {
+	if !compiled || len(policies.DeadLetterQueues()) == 0 {
 		return err
 	}
 	// A declared queue may leave the name of its dead-letter queue to a policy.
