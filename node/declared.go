@@ -160,6 +160,7 @@ func (t *term) provision(ctx context.Context, o occasion) (*provisioner, error) 
 	d := &t.node.declared
 	d.applying.Lock()
 	defer d.applying.Unlock()
+	defer t.resumeDiscards()
 	d.problems.clear()
 	d.awaitsUpgrade.Store(false)
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json/v2"
 	"fmt"
@@ -119,7 +120,17 @@ type policySection struct {
 	// withheld says why all former policies stay in effect, or is nil. They depend on each other, so applying a part of an
 	// edit could discard messages too.
 	withheld error
+	invalid  error // is like withheld, but no confirmation helps
 }
+
+// check refuses policies that do not fit those which were set through the API of a single broker.
+func (s *policySection) check(undo map[declared.Key]bool) {
+	if s.node.config.Clustered() {
+		_, s.invalid = s.node.access.check(opsOf(s.changes(undo))...)
+	}
+}
+
+func (s *policySection) refusal() error { return cmp.Or(s.invalid, s.withheld) }
 
 // Survey implements declared.Section.
 func (s *policySection) Survey(context.Context, declared.Memory) (declared.Survey, error) {
@@ -128,7 +139,7 @@ func (s *policySection) Survey(context.Context, declared.Memory) (declared.Surve
 
 // changes returns the pending changes that apply if the given departures are undone.
 func (s *policySection) changes(undo map[declared.Key]bool) []definitions.Entry {
-	if s.withheld != nil {
+	if s.refusal() != nil {
 		return nil
 	}
 	undone := func(name string) bool { return undo[declared.Key{Section: sectionPolicies, Name: name}] }
@@ -157,11 +168,7 @@ func (s *policySection) takesBack() bool {
 // Apply implements declared.Section.
 func (s *policySection) Apply(ctx context.Context, pass *declared.Pass) error {
 	changes := s.changes(pass.Undo)
-	err := s.withheld
-	if err == nil && s.node.config.Clustered() {
-		_, err = s.node.access.check(opsOf(changes)...) // the API may have added policies that these do not fit
-	}
-	if err != nil {
+	if err := s.refusal(); err != nil {
 		pass.Refuse(sectionPolicies, "", "the policies in the configuration are not in effect", err)
 		return nil
 	}

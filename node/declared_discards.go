@@ -19,7 +19,7 @@ func (p *provisioner) keepMessages(ctx context.Context, undo map[declared.Key]bo
 	if p.policies != nil {
 		p.policies.withheld = p.checkPolicies(ctx, undo)
 	}
-	if p.policies != nil && p.policies.withheld != nil {
+	if p.policies != nil && p.policies.refusal() != nil {
 		maps.DeleteFunc(undo, func(k declared.Key, _ bool) bool { return k.Section == sectionPolicies })
 	}
 	if p.queues != nil && len(p.queues.departed) > 0 {

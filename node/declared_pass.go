@@ -83,6 +83,9 @@ func (p *provisioner) decide(ctx context.Context) {
 			}
 		}
 	}
+	if p.policies != nil {
+		p.policies.check(all)
+	}
 	if p.pass.DryRun || !p.confirmed {
 		p.keepMessages(ctx, unconfirmed)
 	}
@@ -102,6 +105,7 @@ func (p *provisioner) decide(ctx context.Context) {
 func (p *provisioner) apply(ctx context.Context) error {
 	if p.queues != nil {
 		p.queues.policies = p.policiesAfter(p.pass.Undo)
+		p.queues.formerPolicies = p.policies != nil && p.policies.refusal() != nil
 	}
 	for _, section := range p.sections {
 		if err := section.Apply(ctx, &p.pass); err != nil {
@@ -132,7 +136,7 @@ func (p *provisioner) run(ctx context.Context) error {
 		return err
 	}
 	p.decide(ctx)
-	before := p.memory.Before(p.surveys, p.doubtful)
+	before := p.memory.Before(p.surveys, p.held)
 	if err := p.remember(ctx, before); err != nil {
 		return err
 	}

@@ -23,6 +23,8 @@ type queueSection struct {
 	declarations *declarations
 	client       *core.Client
 	policies     settings.Policies // those after the pass; may be nil
+	// formerPolicies means that these are not the policies which the configuration has.
+	formerPolicies bool
 
 	// Set by Survey.
 	departed map[string]departedSettings // by queue
@@ -142,6 +144,9 @@ func (s *queueSection) updates(undo map[declared.Key]bool) map[string]queuesetti
 func (s *queueSection) Apply(ctx context.Context, pass *declared.Pass) error {
 	pass.Changed(s.kept...)
 	updates := s.updates(pass.Undo)
+	if s.formerPolicies {
+		s.withholdLimits(ctx, pass, updates)
+	}
 	if pass.DryRun {
 		for name, u := range updates {
 			s.predict(ctx, pass, name, u)
@@ -190,6 +195,27 @@ func (s *queueSection) Apply(ctx context.Context, pass *declared.Pass) error {
 	}
 	return nil
 }
+
+// withholdLimits removes from the updates each limit of receives whose dead-letter queue comes from a policy that is not in
+// effect. It would discard the messages that fail.
+func (s *queueSection) withholdLimits(ctx context.Context, pass *declared.Pass, updates map[string]queuesettings.Update) {
+	for name, u := range updates {
+		if u.Declared == nil || u.Declared.Config.Redelivery.MaxReceives == 0 {
+			continue
+		}
+		current := u.Declared.Config
+		if q, err := s.client.Queue(ctx, name); err == nil {
+			current = q.Config
+		}
+		if u.Predict(name, current, s.policies).Redelivery.DeadLetterQueue == "" {
+			u.Declared = u.Declared.Without(queuesettings.KeyMaxReceives)
+			updates[name] = u
+			pass.Refuse(sectionQueues, name, "queue "+name, errLimitWithheld)
+		}
+	}
+}
+
+var errLimitWithheld = errors.New("dead_letter.max_receives waits for the policy that has its dead-letter queue")
 
 func queueChange(action declared.Action, name, setting, old, next string) declared.Change {
 	return declared.Change{Action: action, Subject: "queue " + name, Queue: name, Setting: setting, Old: old, New: next}

@@ -195,6 +195,25 @@ func TestUndoingDiscardsMessagesOnlyAfterAConfirmation(t *testing.T) {
 	}
 }
 
+func TestLimitOfReceivesWaitsForAWithheldPolicy(t *testing.T) {
+	const general = "{name: general, match: '>', retention: 5ms}"
+	n := run(t, declares("queues", "{a: {}, b: {}}", "policies", "[{match: a, retention: unlimited}, "+general+"]"))
+	messageLedger{}.send(t, n, "a")
+	time.Sleep(20 * time.Millisecond) // the message gets older than the general retention
+	edit := []string{
+		"queues", "{a: {}, b: {dead_letter: {max_receives: 3}}, c: {dead_letter: {max_receives: 3}}}",
+		"policies", "[{name: dead, match: '>', dead_letter: {queue: dead, max_receives: 9}}, " + general + "]",
+	}
+	reloadWith(t, n, edit...)
+	for _, name := range []string{"b", "c"} {
+		wantSetting(t, n, name, "dead_letter.max_receives", "0 default")
+	}
+	confirmReload(t, n, edit...)
+	for _, name := range []string{"b", "c"} {
+		wantSetting(t, n, name, "dead_letter.max_receives", "3 file")
+	}
+}
+
 // The engine starts with the settings that it has stored.
 func TestRetentionThatWasRemovedWhileStoppedDiscardsNothing(t *testing.T) {
 	dir := t.TempDir()

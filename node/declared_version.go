@@ -99,10 +99,9 @@ func (v *versionState) open(c configs.Config, log *slog.Logger) {
 	}
 }
 
-// joinShared prepares a broker that has found another on its shared directory. It has no directory of its own in which to
-// keep the age of its declarations, so it takes that of its configuration file.
-func (v *versionState) joinShared(c configs.Config) {
-	v.own.Joined = true
+// ageByFile dates the declarations of a broker that waits for a shared directory. It has no directory of its own in which to
+// keep their age, so it takes that of its configuration file.
+func (v *versionState) ageByFile(c configs.Config) {
 	if info, err := os.Stat(c.Path()); err == nil {
 		v.own.LoadedAt = min(v.own.LoadedAt, info.ModTime().UnixMilli())
 	}
@@ -151,7 +150,7 @@ func (v *versionState) claim(ctx context.Context, c *core.Client, empty bool, o 
 	}
 	v.force = false
 	own := v.own.declaredVersion
-	alreadyClaimed := stored.sameContent(own) && stored.LoadedAt >= own.LoadedAt
+	alreadyClaimed := stored.Digest == own.Digest && stored.Plugins == own.Plugins && stored.LoadedAt >= own.LoadedAt
 	// A node that lacks its file must not make the files of the others outdated.
 	saysNothing := empty && (stored.Digest == "" || !o.confirmed)
 	if !v.compete || alreadyClaimed || saysNothing {

@@ -152,7 +152,10 @@ func (r *reloadState) reportFailure() {
 // Other settings in c do not take effect. A cluster node only compares the definitions in c with those of the cluster. The
 // reload counts as confirmed, so it undoes everything that c no longer declares.
 func (n *Node) Reload(c configs.Config) error {
-	_, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil }, true)
+	result, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil }, true)
+	if err == nil && len(result.Errors) > 0 {
+		return fmt.Errorf("only part of the configuration was applied: %s", strings.Join(result.Errors, "; "))
+	}
 	return err
 }
 
@@ -175,8 +178,10 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error), confirmed bool) 
 		maps.Copy(r.sums, sums)
 		r.problems.clear()
 	} else {
-		entry.Reason = "some settings were not applied"
 		r.reportFailure()
+	}
+	if err != nil || len(result.Errors) > 0 {
+		entry.Reason = "some settings were not applied"
 	}
 	result.Node = n.config.Node.Name
 	result.NeedRestart, _ = r.reportRestart()

@@ -65,7 +65,8 @@ func (n *Node) lockSharedDir() error {
 	var standby *Standby
 	if err = dir.TryLock(dirlock.Write); errors.Is(err, dirlock.ErrLocked) {
 		standby = &Standby{node: n, config: n.config}
-		n.declared.version.joinShared(n.config)
+		n.declared.version.own.Joined = true
+		n.declared.version.ageByFile(n.config)
 		err = standby.wait(dir)
 	}
 	n.declared.version.force = standby == nil // like any start of a standalone broker
@@ -223,6 +224,8 @@ func (s *Standby) readConfig() error {
 		}
 		if err = loaded.Locate(s.adopt(next)); err == nil {
 			s.needRestart = needRestart
+			n.declared.set(next, n.plugins)
+			n.declared.version.ageByFile(next)
 			return nil
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/cluster/replica"
@@ -39,6 +40,8 @@ type term struct {
 	others   *pluginhost.Group
 
 	unfinished unfinishedDeclarations
+	// resumeDiscards ends the effect of core.Options.PostponeDiscards. On the home shard, the first call of provision does so.
+	resumeDiscards func()
 }
 
 // openTerm opens the engine, applies the declared queues and lets the plugins prepare. After an error nothing is left open.
@@ -79,6 +82,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	n.store.setEngine(engine)
 	n.definitions.Attach(engine.PrivateRecords())
 	t := &term{node: n, engine: engine, pausable: pluginhost.NewGroup(), others: pluginhost.NewGroup()}
+	t.resumeDiscards = sync.OnceFunc(engine.ResumeDiscards)
 	if err = t.openRouter(ctx); err == nil {
 		err = t.applyOwnFiles(ctx)
 	}
@@ -94,7 +98,9 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	if err != nil {
 		return nil, errors.Join(err, t.close())
 	}
-	engine.ResumeDiscards()
+	if engine.Shard() != core.HomeShard {
+		t.resumeDiscards()
+	}
 	n.admitReusedNames(ctx)
 	n.warnOfOmittedChecks()
 	t.preparePlugins(ctx)

@@ -279,6 +279,27 @@ func TestSharedDirectoryStandbyFollowsItsFiles(t *testing.T) {
 	d.wantHTTP(as("eve", primary), "/api/v1/queues", http.StatusUnauthorized, "")
 }
 
+func TestSharedDirectoryKeepsTheNewestDeclarations(t *testing.T) {
+	d := newSharedDir(t)
+	first := filepath.Join(t.TempDir(), "first.yaml")
+	second := filepath.Join(t.TempDir(), "second.yaml")
+	bind := func(file, filter string) {
+		d.must(os.WriteFile(file, []byte("queues: {a: {}}\ntopics: {bindings: [{queue: a, filter: "+filter+"}]}"), 0o600))
+	}
+	bind(first, "v1")
+	bind(second, "v1")
+	primary := d.start(primaryLog, "--config", first)
+	standby := d.start(standbyLog, "--config", second)
+	bind(second, "v2")
+	bind(first, "v3")
+	d.must(primary.Cmd.Process.Signal(syscall.SIGHUP))
+	d.awaitLog("configuration reloaded", primary)
+	primary.Kill()
+	primary = d.awaitLog(primaryLog, standby)
+	d.wantHTTP(primary.Admin, "/api/v1/topics/bindings", http.StatusOK, `"bindings":[{"filter":"v3"`)
+	d.wantHTTP(primary.Admin, "/readyz?verbose", http.StatusOK, "another node has applied newer")
+}
+
 func TestSharedDirectoryExcludesOtherStorage(t *testing.T) {
 	d := newSharedDir(t)
 	d.wantCLI(2, "turn off storage.in_memory", "serve", "--set", "storage.shared=true", "--memory")

@@ -141,16 +141,18 @@ func (d *topicSection) Survey(_ context.Context, memory declared.Memory) (declar
 	return survey, nil
 }
 
-// Apply implements declared.Section. It adds before it removes, so that replacing a subscription misses no message.
+// Apply implements declared.Section. It removes a subscription only once any replacement exists.
 func (d *topicSection) Apply(ctx context.Context, pass *declared.Pass) error {
 	if d.service == nil {
 		return nil
 	}
+	refused := map[string]bool{} // by topic
 	// Each step may wait for a commit, so the lock is released between them to let requests run.
 	step := func(topic, subject string, f func() error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if err := f(); err != nil {
+			refused[topic] = true
 			pass.Refuse(sectionTopics, topic, subject, errors.New(plainText(err)))
 		}
 	}
@@ -163,7 +165,7 @@ func (d *topicSection) Apply(ctx context.Context, pass *declared.Pass) error {
 	}
 	d.asked = true
 	for _, departure := range d.departures {
-		if pass.Undo[departure.Key] {
+		if pass.Undo[departure.Key] && !refused[departure.Name] {
 			step(departure.Name, departure.Undo.Name(), func() error { return d.undo(ctx, pass, departure) })
 		}
 	}
@@ -299,6 +301,7 @@ func (s *service) end(ctx context.Context, sub *subscription) error {
 	}
 	r := sub.subscriptionRecord
 	r.State = stateEnding
+	r.Token = "" // the endpoint could otherwise confirm the subscription again
 	if err := s.saveSubscription(ctx, s.broker, r, ""); err != nil {
 		return err
 	}

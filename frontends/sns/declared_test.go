@@ -18,12 +18,17 @@ func (b *broker) applyDeclared() {
 	survey, err := section.Survey(b.t.Context(), b.declared)
 	b.ok(err)
 	pass := &declared.Pass{Undo: map[declared.Key]bool{}}
+	var leftovers []declared.Departure
 	for _, d := range survey.Departures {
-		pass.Undo[d.Key] = !b.declared.NeedsConfirmation(survey, d, false)
+		if b.declared.NeedsConfirmation(survey, d, false) {
+			leftovers = append(leftovers, d)
+		} else {
+			pass.Undo[d.Key] = true
+		}
 	}
 	b.ok(section.Apply(b.t.Context(), pass))
 	surveys := []declared.Survey{survey}
-	b.declared = declared.Memory(maps.Collect(maps.All(b.declared))).Before(surveys, false).After(surveys, pass)
+	b.declared = declared.Memory(maps.Collect(maps.All(b.declared))).Before(surveys, leftovers).After(surveys, pass)
 }
 
 func TestEndingWebhookIsDeletedOnceItsMessagesAreSent(t *testing.T) {
@@ -45,6 +50,7 @@ func TestEndingWebhookIsDeletedOnceItsMessagesAreSent(t *testing.T) {
 	b.call("Publish", "TopicArn="+topicARN+"t", "Message=m")
 	b.config.Topics = []Topic{{Name: "t"}}
 	b.reload()
+	b.try("ConfirmSubscription", "TopicArn="+topicARN+"t", "Token="+received()[0].Token)
 	b.start(t).equal("state", b.status("").Topics[0].Subscriptions[0].State, stateEnding)
 
 	b.config.AllowedEndpoints = []string{"127.0.0.1"}

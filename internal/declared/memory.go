@@ -15,7 +15,7 @@ type Remembered struct {
 	Key
 	// Digests has the digest of the declared value. Until a new value is known to be in effect, it also has the earlier ones.
 	Digests []string `json:"digests,omitempty"`
-	// LeftOver means that the entry went missing in a way that may have been an accident.
+	// LeftOver means that only a confirmed reload may undo the entry.
 	LeftOver bool `json:"left_over,omitzero"`
 }
 
@@ -48,7 +48,7 @@ func (m Memory) NeedsConfirmation(s Survey, d Departure, doubtful bool) bool {
 }
 
 // Before returns the memory to store before the surveyed sections are applied. A crash then leaves no entry unknown.
-func (m Memory) Before(surveys []Survey, doubtful bool) Memory {
+func (m Memory) Before(surveys []Survey, leftovers []Departure) Memory {
 	next := maps.Clone(m)
 	for _, s := range surveys {
 		for k, value := range s.Entries {
@@ -58,11 +58,9 @@ func (m Memory) Before(surveys []Survey, doubtful bool) Memory {
 			}
 			next[k] = Remembered{Key: k, Digests: digests}
 		}
-		for _, d := range s.Departures {
-			if m.NeedsConfirmation(s, d, doubtful) {
-				next[d.Key] = Remembered{Key: d.Key, Digests: m[d.Key].Digests, LeftOver: true}
-			}
-		}
+	}
+	for _, d := range leftovers {
+		next[d.Key] = Remembered{Key: d.Key, Digests: m[d.Key].Digests, LeftOver: true}
 	}
 	return next
 }

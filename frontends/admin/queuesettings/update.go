@@ -47,6 +47,14 @@ func (s Settings) Texts() map[string]string {
 // Stated returns the declared settings in the form in which a queue stores them.
 func (d *Declaration) Stated() Settings { return d.For(settings.QueueConfig{}) }
 
+// Without returns a copy of d that lacks one setting.
+func (d *Declaration) Without(key string) *Declaration {
+	less := &Declaration{d.Config.Clone(), maps.Clone(d.stated)}
+	delete(less.stated, key)
+	_ = unset(&less.Config, key) // fails only for a setting that cannot be changed
+	return less
+}
+
 // An Update is what one version of the configuration does to an existing queue.
 type Update struct {
 	Declared *Declaration // nil if the queue is no longer declared

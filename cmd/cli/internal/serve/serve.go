@@ -246,6 +246,9 @@ func (r reloader) reload(ctx context.Context, confirmed bool) (outcome adminapi.
 func (r reloader) report(outcome adminapi.Reloaded, err error) {
 	if err != nil {
 		r.log.Error("configuration reload failed", "error", err)
+	} else if len(outcome.Errors) > 0 {
+		r.log.Error("configuration reloaded only in part",
+			"changed", strings.Join(outcome.Changed, ", "), "error", strings.Join(outcome.Errors, "; "))
 	} else {
 		r.log.Info("configuration reloaded", "changed", strings.Join(outcome.Changed, ", "))
 	}
