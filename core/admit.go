@@ -96,11 +96,15 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 				// An operator who lets a link drop messages wants publishes to succeed throughout an outage.
 				linkDrops := d.via.feedsLink() && q.rec.Config.Overflow == settings.OverflowDropOldest
 				d.optional = d.optional || linkDrops
+				if !linkDrops {
+					q.notePublisherRefusal(user, next.bytes, err)
+				}
 				return err
 			}
 			charged -= shares.exemptBytes(user) // so that other publishers' messages do not shut this one out
 		}
 		if err := q.admitSpaceLocked(a.from, d, charged); err != nil {
+			q.noteSpaceRefusal(a.from, d, charged, err)
 			d.noteUsedShare()
 			return err
 		}
@@ -108,6 +112,7 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			next.groups = a.groups + 1
 			next.lastGroup = d.lane
 			if err := q.lanes.AdmitGroups(next.groups); err != nil {
+				q.noteMemoryRefusal(a.from, err)
 				d.noteUsedShare()
 				return err
 			}

@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -64,17 +65,25 @@ func (f *fanout) checkSubscriptionSpace(b *binding, online bool) error {
 	if !b.stored() || !f.engine.isSubscription(b.Queue) {
 		return nil
 	}
-	var size int64
+	return f.engine.subscriptions.Check(b.Queue, f.countedBytes(), online)
+}
+
+// countedBytes returns the size that the messages add to each queue.
+func (f *fanout) countedBytes() (size int64) {
 	for i := range f.base {
 		size += f.base[i].counted
 	}
-	return f.engine.subscriptions.Check(b.Queue, size, online)
+	return size
 }
 
-// refuseCopy counts a publish that fails because the named queue cannot take its copy, and returns the error.
-func (e *Engine) refuseCopy(queue string) error {
+// refuseCopy counts a publish that fails because the named queue cannot take its copy, and returns the error. The cause
+// is the queue's own error, or nil. For a used share, the result wraps ErrQuota as well as ErrCopyRefused.
+func (e *Engine) refuseCopy(queue string, cause error) error {
 	e.refused[refusedFull].Add(1)
 	e.discards.WarnFull(queue)
+	if errors.Is(cause, ErrQuota) {
+		return fmt.Errorf("queue %q: %w%.0w", queue, cause, ErrCopyRefused) // %.0w omits "queue is full"
+	}
 	return fmt.Errorf("queue %q: %w", queue, ErrCopyRefused)
 }
 

@@ -118,6 +118,7 @@ func (t *maintenance) deadLetterStep(job *deadLetterJob) {
 	if err != nil {
 		if !errors.Is(err, ErrNotPrimary) {
 			life.LogError("failed to move dead letters", err, "queue", q.name)
+			q.noteMoveFailure(err)
 		}
 		life.Sleep(maintenanceRetry, nil)
 	} else if len(job.seqs) == 0 {
@@ -177,6 +178,9 @@ func (t *maintenance) expireStep() bool {
 			return cmp.Or(err, moveErr)
 		}
 		if len(seqs) > 0 {
+			if q.config().ExpiredToDLQ {
+				target.noteMissing()
+			}
 			q.engine.seq.Flush()
 		}
 		return err

@@ -43,7 +43,9 @@ func (q *queue) countSettlementLocked(d *decision, le *lanes.Lease, now int64) {
 	case SettleReject, SettleDeadLetter, SettlePoison, SettleRolledBack:
 		q.flowLocked(now).Fail(flow.Rejected, le.Receiver)
 	case SettleRelease, SettleUnseen:
-		q.flowLocked(now).Fail(flow.Returned, le.Receiver)
+		if !isScheduleQueue(q.name) { // its only consumer is the broker, which reports its own failures
+			q.flowLocked(now).Fail(flow.Returned, le.Receiver)
+		}
 	case SettleExtend:
 		if d.until <= now && le.Status == lanes.LeaseInFlight { // a polling client has no other way to reject a message
 			q.flowLocked(now).Fail(flow.Rejected, le.Receiver)

@@ -343,6 +343,7 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 		by.Serial = true
 	}
 	if by.Disabled() {
+		by.engine.noteRun(queue, &stored, nil)
 		s.retry(queue, d)
 		return nil
 	}
@@ -358,6 +359,7 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 	if err == nil {
 		err = stored.commitSuccessor(tx, queue, d, m, after)
 	}
+	by.engine.noteRun(queue, &stored, err)
 	switch {
 	case errors.Is(err, ErrNotHeld): // the schedule has been replaced or removed
 	case err != nil:

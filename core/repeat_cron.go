@@ -19,6 +19,8 @@ const (
 	minRepeatedReset = 3 * time.Hour
 )
 
+var errUnknownZone = fmt.Errorf("%w: unknown time zone", ErrInvalidArgument)
+
 // cronSchedule is a parsed cron expression and its time zone.
 type cronSchedule struct {
 	fields    cron.Schedule // gets the readings of the local clock as times in UTC
@@ -47,7 +49,7 @@ func parseCron(expression, zone string) (*cronSchedule, error) {
 	}
 	location, err := time.LoadLocation(zone)
 	if err != nil || location == time.Local { // the nodes' own zones may differ
-		return nil, fmt.Errorf("%w: unknown time zone %.100q: use a name such as Europe/Berlin", ErrInvalidArgument, zone)
+		return nil, fmt.Errorf("%w %.100q: use a name such as Europe/Berlin", errUnknownZone, zone)
 	}
 	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom)
 	parsed, err := parser.Parse("CRON_TZ=UTC " + strings.Join(fields, " "))

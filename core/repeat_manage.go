@@ -55,6 +55,9 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 		var current any
 		err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(p *Peeked, old *storedSchedule, m Message) error {
 			current = old.named(p, m)
+			if old.Queue != s.Queue || old.Topic != s.Topic || old.Zone != s.Zone || old.Cron != s.Cron {
+				c.engine.noteRun(op.queue, old, nil) // the delayed run is replaced
+			}
 			op.schedule.replaces = true
 			if s.Cron != "" && old.Cron == s.Cron && old.Zone == s.Zone {
 				op.schedule.due = int64(p.Place.N)
@@ -207,6 +210,7 @@ func (e *Engine) removeSchedules(
 	err := e.visitSchedules(ctx, queue, name, func(p *Peeked, s *storedSchedule, m Message) error {
 		if accept(s.named(p, m)) {
 			found = append(found, Settlement{Receipt: p.Receipt, Action: SettleDelete})
+			e.noteRun(queue, s, nil)
 		}
 		return nil
 	})

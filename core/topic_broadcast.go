@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/flow"
 	"github.com/leasemq/broker/core/internal/record"
@@ -387,6 +388,11 @@ func (t *broadcastTable) run() {
 	for e.bindings.awaitLoaded() == nil && !e.life.Stopped() {
 		var retry <-chan time.Time
 		err := t.finishAll()
+		if err != nil {
+			e.noteCopyFailure("", "the copies for offline subscriptions", err)
+		} else {
+			e.failures.Clear(failures.Copy, "")
+		}
 		if err != nil && e.life.CheckServing() == nil && t.warning.Allow() {
 			e.life.Log.Warn("cannot copy a message to an offline subscription; retrying", "error", err)
 		}

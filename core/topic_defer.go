@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
@@ -385,8 +386,11 @@ func (f *fanout) splitDeferred(l *queueOpsList, bindings []*binding) (_ []*bindi
 			blocks = b.mayBlock(e, p.Topic)
 		}
 		deferred[b.payer] = blocks
-		if checksSpace && err == nil && f.checkSubscriptionSpace(b, !e.offline(b)) != nil {
-			err = e.refuseCopy(b.Queue)
+		if checksSpace && err == nil {
+			if cause := f.checkSubscriptionSpace(b, !e.offline(b)); cause != nil {
+				e.noteSubscriptionRefusal(b.Queue, f.countedBytes())
+				err = e.refuseCopy(b.Queue, cause)
+			}
 		}
 		f.outcomes.deferAll(b)
 		return true
@@ -533,8 +537,12 @@ func (w *copyWorker) run() {
 		t.active <- struct{}{}
 		received, finished, err := w.work(ctx)
 		<-t.active
+		if finished > 0 {
+			e.failures.Clear(failures.Copy, b.queue)
+		}
 		switch {
 		case err != nil && !e.life.Stopped():
+			e.noteCopyFailure(b.queue, fmt.Sprintf("the deferred copies in queue %q", b.queue), err)
 			if t.errorWarning.Allow() {
 				e.life.Log.Warn("cannot make delayed copies; retrying", "queue", b.queue, "error", err)
 			}

@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/retained"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -57,7 +59,12 @@ func (l *queueOpsList) admitRetained(batch *commit.Batch, updates []retained.Upd
 	if slices.ContainsFunc(l.watches, (*retained.Watch).Changed) {
 		return ErrSuperseded
 	}
-	return l.publisher.engine.retained.Admit(batch, updates)
+	c := l.publisher
+	err := c.engine.retained.Admit(batch, updates)
+	if errors.Is(err, ErrQuota) && !c.Account().Limited(quota.RetainedBytes) { // a quota is the operator's choice
+		c.engine.noteRetainedRefusal(c.principal.Name, err)
+	}
+	return err
 }
 
 // appendRetained appends the operation's updates of retained messages. Call it after check.

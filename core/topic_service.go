@@ -532,6 +532,7 @@ func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDesti
 	reason := discard.TooLarge
 	if q == nil {
 		reason = discard.NoQueue
+		s.noteMissingQueue()
 	} else if made.Undeliverable != nil {
 		reason = *made.Undeliverable
 	}

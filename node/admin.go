@@ -41,6 +41,7 @@ func (n *Node) openAdmin() (err error) {
 		ExplainQueue:  n.plugins.ExplainQueue,
 		Connections:   n.conns.list,
 		Resources:     n.resources,
+		Problems:      n.lastingProblems,
 		Accepted:      func() int64 { return acceptedMessages(n.plugins.Enabled()) },
 		Definitions:   n.definitions,
 		Enforcer:      enforcer{&n.access, n.plugins},

@@ -53,7 +53,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	if t := c.node.term.Load(); t != nil {
 		collectQuotas(ch, t.engine, &c.node.conns.quotas)
 		collectDiscards(ch, t.engine)
-		collectOfflineBacklogs(ch, c.node.offlineBacklogs())
+		collectOfflineBacklogs(ch, t.engine.OfflineBacklogs())
 		collectShards(ch, t.router, t.engine.Shard())
 		s := t.engine.HookStats()
 		metric.Counter(ch, "broker_plugin_events_dropped_total",

@@ -3,8 +3,11 @@ package node
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/leasemq/broker/core/failures"
 )
 
 // problems holds the current problems by subject. The zero value is empty, and is safe for concurrent use.
@@ -86,4 +89,35 @@ func (p *problems) list() (texts []string) {
 		texts = append(texts[:maxListedProblems], fmt.Sprintf("and %d more", len(texts)-maxListedProblems))
 	}
 	return texts
+}
+
+// lasting returns the problems that are at least failures.MinAge old, except for those with the given subjects.
+func (p *problems) lasting(except ...string) (found []problem) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for subject, one := range p.all {
+		if time.Since(one.since) >= failures.MinAge && !slices.Contains(except, subject) {
+			found = append(found, one)
+		}
+	}
+	return found
+}
+
+// lastingProblems returns what the node itself has been failing at; the engine knows the rest. The other parts of unapplied
+// are only warnings, because nothing has failed: a setting awaits a restart, or the cluster's definitions rightly win.
+func (n *Node) lastingProblems() (all []failures.Problem) {
+	for _, one := range slices.Concat(n.reloads.problems.lasting("restart"), n.declared.problems.lasting()) {
+		p := failures.Problem{
+			Kind:    failures.Configuration,
+			Subject: "the configuration (" + strings.Join(one.keys, ", ") + ")",
+			Cause:   "is not in effect",
+			Detail:  one.text,
+			Remedy:  "correct it if necessary, and run 'broker reload'",
+		}
+		if n.config.Clustered() {
+			p.Detail = n.config.Node.Name + ": " + p.Detail
+		}
+		all = append(all, p)
+	}
+	return all
 }

@@ -9,15 +9,6 @@ import (
 	"github.com/leasemq/broker/internal/printable"
 )
 
-// offlineBacklogs returns the sessions and durable subscriptions that seem to be abandoned.
-func (n *Node) offlineBacklogs() []budget.Subscription {
-	t := n.term.Load()
-	if t == nil {
-		return nil
-	}
-	return t.engine.OfflineBacklogs()
-}
-
 // offlineBytes returns core.Options.OfflineBytes. A database does not tell its free space, so without storage.max_size,
 // the only hint of its size is the log that it must hold.
 func (n *Node) offlineBytes() int64 {
@@ -28,10 +19,18 @@ func (n *Node) offlineBytes() int64 {
 }
 
 func (n *Node) offlineBacklogWarnings() (all []string) {
-	for _, b := range n.offlineBacklogs() {
+	t := n.term.Load()
+	if t == nil {
+		return nil
+	}
+	for _, b := range t.engine.OfflineBacklogs() {
+		effect := "will be refused if it keeps growing"
+		if t.engine.RefusesSubscription(b.Name) {
+			effect = "are refused now"
+		}
 		all = append(all, fmt.Sprintf("offline subscriptions are filling the store, and %q is one of the largest; "+
-			"publishes that match it are refused when space runs short: reconnect its client, or run %s",
-			b.Name, printable.Hint("broker", "queue", "rm", "--", b.Name)))
+			"publishes that match it %s: reconnect its client, or run %s",
+			b.Name, effect, printable.Hint("broker", "queue", "rm", "--", b.Name)))
 	}
 	return all
 }

@@ -220,6 +220,15 @@ groups:
 
   - name: leasemq-messages
     rules:
+      # The broker has already waited for a minute. Looking back bridges a failover, after which it waits again.
+      - alert: LeaseMQProblem
+        expr: max by (leasemq_cluster, shard, kind, subject, cause, remedy) (max_over_time(broker_problems[3m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "In {{ $labels.leasemq_cluster }}, {{ $labels.subject }} {{ $labels.cause }}; {{ $labels.remedy }}."
+          runbook_url: docs/operate/runbook.md#leasemqproblem
+
       # The queue alerts drop the instance label and look back two minutes, so that a failover does not restart them.
       # The excluded prefixes belong to internal queues, such as the session of a client that is offline.
       - alert: LeaseMQOldMessages

@@ -285,6 +285,23 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", instance="a", queue="mqtt/retired", severity="warning"}', value: 1 }
 
+  - name: LeaseMQProblem
+    interval: 1m
+    input_series:
+      - series: 'broker_problems{leasemq_cluster="prod", instance="a", kind="bridge", subject="the bridge link hub/up", cause="is disconnected", remedy="check the remote broker"}'
+        values: _x3 1x5 stale
+      - series: 'broker_problems{leasemq_cluster="healthy", instance="c"}'
+        values: 0x20
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQProblem", alertstate="firing"})
+        eval_time: 2m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQProblem", alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", kind="bridge", subject="the bridge link hub/up", cause="is disconnected", remedy="check the remote broker", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQProblem", alertstate="firing"})
+        eval_time: 15m
+
   - name: LeaseMQSlowDisk
     interval: 1m
     input_series:

@@ -20,6 +20,7 @@ type backend struct {
 	shards        Shards         // nil on a standalone node
 	shardClient   *http.Client
 	logFailure    func(*http.Request, error)
+	problemLines  func(*backend) []string
 	history       history
 	accepted      atomic.Int64 // messages that were published through this API
 	exported      selection    // the queues that have Prometheus series
@@ -78,6 +79,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
 			logFailure:    s.logFailure,
+			problemLines:  s.problemLines,
 			declared:      s.options.Declared,
 			shards:        s.options.Shards,
 			shardClient:   s.shardClient,

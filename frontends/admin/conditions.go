@@ -116,5 +116,6 @@ func bindingVersion(b *core.Binding) uint64 { return contentVersion(b.Origin, b.
 // scheduleVersion covers everything but the time of the next run.
 func scheduleVersion(s adminapi.Schedule) uint64 {
 	s.Next = time.Time{}
+	s.Error = ""
 	return contentVersion(s)
 }

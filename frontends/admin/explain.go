@@ -149,6 +149,7 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 	if s.options.ExplainQueue != nil {
 		out.Plugins = s.options.ExplainQueue(name)
 	}
+	out.Plugins = append(out.Plugins, a.failureFindings(name)...)
 	if !a.suspended() {
 		out.Facts, err = a.engine.Explain(name)
 		if err != nil && !errors.Is(err, core.ErrNoQueue) {

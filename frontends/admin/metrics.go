@@ -34,6 +34,7 @@ func (s *Server) metrics() (http.Handler, error) {
 	for _, group := range [][]prometheus.Collector{
 		{collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})},
 		{newQueueCollector(s)},
+		{newProblemCollector(s)},
 		s.options.Collectors,
 	} {
 		registry := prometheus.NewRegistry()

@@ -2128,6 +2128,11 @@ components:
         name:
           description: Name in the cluster. Absent on a standalone node.
           type: string
+        problems:
+          description: What this node has been failing at for a minute, unless it is a primary. The overview lists the problems of those.
+          items:
+            type: string
+          type: array
         shared_storage:
           description: Whether the node is the primary on a shared data directory.
           type: boolean
@@ -2303,6 +2308,11 @@ components:
         partial:
           description: A shard did not respond, so the totals lack its messages.
           type: boolean
+        problems:
+          description: What the primaries have been failing at for a minute, each with its cause and remedy. A shard lists up to 10 of each kind, and then the number of others.
+          items:
+            type: string
+          type: array
         queues:
           description: Number of queues, without the internal ones.
           type: integer
@@ -3447,6 +3457,9 @@ components:
       properties:
         cron:
           description: Absent if the schedule has a period.
+          type: string
+        error:
+          description: Why that run is overdue; the broker keeps trying.
           type: string
         message:
           $ref: "#/components/schemas/NewMessage"

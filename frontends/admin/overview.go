@@ -46,6 +46,7 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 		})
 	}
 	out.Attention = a.attention(&old)
+	out.Problems = a.problemLines(a)
 	stopped := a.engine.Stopped()
 	out.Stopped = stopped.Lines("")
 	out.Unattributed = stopped.Unattributed
@@ -59,6 +60,7 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	out.Partial = len(missing) > 0 || a.suspended()
 	for _, other := range others {
 		out.Attention = append(out.Attention, other.Attention...)
+		out.Problems = append(out.Problems, other.Problems...)
 		out.Stopped = append(out.Stopped, other.Stopped...)
 		out.Unattributed = append(out.Unattributed, other.Unattributed...)
 	}

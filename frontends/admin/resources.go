@@ -23,5 +23,8 @@ func (s *Server) node(http.ResponseWriter, *http.Request) (adminapi.Node, error)
 	}
 	n, err := s.options.Node()
 	n.Backups = s.options.Backups != nil
+	if s.backend.Load() == nil { // the overview has those of a primary
+		n.Problems = s.problemLines(nil)
+	}
 	return n, err
 }

@@ -28,6 +28,7 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 			return
 		}
 		out := apiSchedule(one, reveal)
+		out.Error = a.engine.ScheduleFailure(one)
 		key := listKey{text: one.Name + " " + one.User}
 		if p.sort == "next" {
 			key.score = -float64(one.Next)

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -94,6 +95,8 @@ type Options struct {
 	Connections func() []Conn
 	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
 	Resources func() adminapi.Resources
+	// Problems returns what the node has been failing at, apart from the failures that its engine records. It is optional.
+	Problems func() []failures.Problem
 	// Accepted returns how many messages the frontends have accepted from clients. The function is optional.
 	Accepted func() int64
 	// Definitions holds the users, access keys, permissions, quotas and policies. If it is nil, their routes fail.

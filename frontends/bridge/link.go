@@ -93,6 +93,7 @@ func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
 	l.plugin = p
 	l.excluded = config.excludedQueues()
 	l.replies = &replies{link: l, routes: map[routeKey]*route{}}
+	l.status.failed = l.noteFailure
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
 }

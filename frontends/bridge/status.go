@@ -78,12 +78,14 @@ type problem struct {
 
 // status tracks a link's progress. It is safe for concurrent use.
 type status struct {
-	log *slog.Logger
+	log    *slog.Logger
+	failed func(state, reason string) // called with mu held
 
 	mu          sync.Mutex
 	url         string // empty while disconnected
 	subscribing bool   // the remote has yet to accept the subscription of an incoming MQTT link
 	counts      Counts
+	connectedAt time.Time
 	confirmedAt time.Time
 	last        problem
 	gap         problem // the latest one
@@ -111,6 +113,7 @@ func (s *status) connect(url string, subscribing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.url = url
+	s.connectedAt = time.Now()
 	s.subscribing = subscribing
 	s.log.Info("bridge link connected", "url", url)
 }
@@ -127,7 +130,7 @@ func (s *status) disconnect(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.url = ""
-	s.recordLocked("bridge link disconnected", err)
+	s.failed(StateDisconnected, s.recordLocked("bridge link disconnected", err).text)
 }
 
 // note records an error that does not stop the link.
@@ -180,6 +183,7 @@ func (s *status) block(queue string, err error) {
 		s.blocked = map[string]problem{}
 	}
 	s.blocked[queue] = s.recordLocked("bridge link blocked", err)
+	s.failed(StateBlocked, s.last.text)
 }
 
 func (s *status) unblock(queue string) {

@@ -12,6 +12,7 @@ import (
 func TestWarningsFollowTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{Link: &Link{Name: "out"}, remote: &Remote{Name: "hub"}, status: status{log: slog.New(slog.DiscardHandler)}}
+		l.status.failed = func(string, string) {}
 		p := &Plugin{links: []*link{l}}
 		expect := func(want string) {
 			t.Helper()

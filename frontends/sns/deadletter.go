@@ -80,7 +80,9 @@ func (r *outboxRunner) moveAllHeld(ctx context.Context) {
 	owners := r.byHoldingQueue()
 	for _, name := range queues {
 		if sub := owners[name]; sub != nil {
-			if err := r.moveHeld(ctx, sub, name); err != nil && r.deliveryWarning.Allow() {
+			err := r.moveHeld(ctx, sub, name)
+			r.noteHeld(sub, err)
+			if err != nil && r.deliveryWarning.Allow() {
 				r.host.Logger.Warn("dead-letter queue is unusable; keeping messages",
 					"topic", sub.Topic, "queue", name, "dead_letter_queue", sub.deadLetterQueue, "error", err)
 			}

@@ -238,6 +238,7 @@ func (r *outboxRunner) attempt(
 				sub.outbox.delivered.Add(1)
 			}
 			r.attempts.WithLabelValues(outcomeDelivered).Inc()
+			r.noteSuccess(sub)
 			return core.Settlement{Receipt: d.Receipt}
 		case ctx.Err() != nil:
 			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen}
@@ -253,6 +254,7 @@ func (r *outboxRunner) attempt(
 	if len(d.Topic) == 0 || r.giveUp(ctx, sub, d, p, retry) {
 		return core.Settlement{Receipt: d.Receipt, Cause: discard.Rejected.String()}
 	}
+	r.noteKeptDeadLetter(sub)
 	return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: deadLetterRetry}
 }
 
@@ -272,6 +274,7 @@ func (r *outboxRunner) report(sub *subscription, outcome string, err error) {
 		sub.outbox.failed.Add(1)
 	}
 	sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", err), time.Now()})
+	r.noteFailure(sub, outcome == outcomeRetried, err)
 	if r.deliveryWarning.Allow() {
 		r.host.Logger.Warn("SNS delivery failed",
 			"topic", sub.Topic, "endpoint", sub.loggedEndpoint(), "outcome", outcome, "error", err)

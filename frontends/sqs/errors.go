@@ -440,6 +440,9 @@ func asFailure(err error) *failure {
 	if errors.Is(err, core.ErrInterceptorPanic) {
 		return fail(faultInternal, textInternal) // omit the cause, because the core already logs panics
 	}
+	if errors.Is(err, core.ErrCopyRefused) && errors.Is(err, core.ErrQuota) { // as for a full queue, but with the cause
+		return &failure{fault: faultUnavailable, message: err.Error(), cause: err}
+	}
 	for _, c := range coreFaults() {
 		if !errors.Is(err, c.err) {
 			continue

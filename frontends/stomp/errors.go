@@ -84,9 +84,15 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrForbidden):
 		message = "Access refused"
 		detail = "the user lacks permission for this operation"
+	case errors.Is(err, core.ErrCopyRefused) && errors.Is(err, core.ErrQuota): // a share is used up
+		message = "Queue is full"
+		detail = err.Error()
 	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
 		message = "Quota exceeded"
 		detail = err.Error()
+	case errors.Is(err, core.ErrReceiverBehind):
+		message = "Queue is full"
+		detail = core.ErrReceiverBehind.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message = "Queue is full"
 		detail = "the queue has reached its size limit"

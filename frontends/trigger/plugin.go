@@ -118,6 +118,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 		for d, t := range triggers {
 			if !slices.Contains(wanted, d) {
 				t.stop()
+				t.removed.Store(true)
 				delete(triggers, d)
 			}
 		}

@@ -181,6 +181,7 @@ func (s *session) idle(ctx context.Context, err error) {
 		s.attachment.Close() // the queue may have been replaced
 		s.attachment = nil
 		s.warn("trigger cannot receive, retrying", err)
+		s.noteReceiveFailure(err)
 		wait.For(ctx.Done(), retryInterval)
 	}
 }
@@ -300,6 +301,7 @@ func (s *session) deliver(b *batch) outcome {
 	began := time.Now()
 	o := s.worker.call(s.ctx, f, b, s.account, func() { s.charge(b, requestBytes) })
 	s.record(o, b.probe, time.Since(began))
+	s.noteOutcome(o)
 	return o
 }
 

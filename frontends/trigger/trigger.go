@@ -2,8 +2,10 @@ package trigger
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -25,6 +27,9 @@ type trigger struct {
 	health health
 	stop   context.CancelFunc // ends the receives; used only by Plugin.Run
 
+	id      string      // identifies the trigger's failures; a queue can have several triggers
+	removed atomic.Bool // a reload has changed or removed the trigger
+
 	log      *slog.Logger
 	warnings loglimit.Limiter
 }
@@ -32,7 +37,7 @@ type trigger struct {
 func newTrigger(p *Plugin, b plugins.Broker, d definition, limit *limiter) *trigger {
 	w := newWorker(&d, p.host)
 	return &trigger{
-		definition: d, plugin: p, broker: b, worker: w, limit: limit,
+		definition: d, plugin: p, broker: b, worker: w, limit: limit, id: rand.Text(),
 		log: p.host.Logger.With("queue", d.Queue, "worker", w.name),
 	}
 }

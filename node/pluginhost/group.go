@@ -7,7 +7,10 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -54,6 +57,19 @@ func (g *Group) Run(p *Plugin, runner plugins.Runner, b plugins.Broker) {
 		err := p.Call("Run", func() error { return runner.Run(ctx, plugins.BrokerFor(runner, b)) })
 		if err != nil && ctx.Err() == nil {
 			p.log.Error("plugin runner failed", "plugin", p.name, "error", err)
+			noteStopped(p, b)
+		}
+	})
+}
+
+// noteStopped records that a runner has failed. Its error is left out, because it could quote a secret.
+func noteStopped(p *Plugin, b plugins.Broker) {
+	b.Client(core.Principal{Broker: true}).Failures().Fail(failures.Plugin, p.name, func() failures.Failure {
+		return failures.Failure{
+			Subject: "the plugin " + p.name,
+			Cause:   "has stopped its background work after an error",
+			Remedy:  `find "plugin runner failed" in the log, fix the cause, and restart the node`,
+			Check:   func(time.Duration) failures.State { return failures.Ongoing }, // until the term ends
 		}
 	})
 }

@@ -110,6 +110,8 @@ type Node struct {
 	Warnings  []string          `json:"warnings,omitempty"` // what needs attention on this node
 	Checks    *Checks           `json:"checks,omitzero"`    // absent until a cluster node has the definitions
 	Users     bool              `json:"users"`              // whether clients must log in
+	// What this node has been failing at for a minute, unless it is a primary. The overview lists the problems of those.
+	Problems []string `json:"problems,omitempty"`
 	// Whether the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`
 	// Whether the node stores messages on disk, and can therefore take backups.

@@ -379,6 +379,9 @@ type Overview struct {
 	MoreAttention bool        `json:"more_attention,omitzero"` // more queues need attention than are listed
 	// A shard did not respond, so the totals lack its messages.
 	Partial bool `json:"partial,omitzero"`
+	// What the primaries have been failing at for a minute, each with its cause and remedy. A shard lists up to 10 of each
+	// kind, and then the number of others.
+	Problems []string `json:"problems,omitempty"`
 	// Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of
 	// others.
 	Stopped []string `json:"stopped,omitempty"`

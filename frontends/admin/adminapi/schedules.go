@@ -76,8 +76,9 @@ type Schedule struct {
 	Period  Duration    `json:"period,omitzero"` // only a client's schedule can have one
 	Queue   string      `json:"queue,omitempty"`
 	Topic   string      `json:"topic,omitempty"`
-	Next    time.Time   `json:"next"`           // when the next run is due
-	User    string      `json:"user,omitempty"` // of the client that created the schedule with headers
+	Next    time.Time   `json:"next"`            // when the next run is due
+	Error   string      `json:"error,omitempty"` // why that run is overdue; the broker keeps trying
+	User    string      `json:"user,omitempty"`  // of the client that created the schedule with headers
 	Message *NewMessage `json:"message,omitempty"`
 	Version uint64      `json:"version,omitzero"` // for if_version; only operators see it
 }

@@ -95,7 +95,7 @@ func Explain(q *Queue) []Finding {
 	}
 	x.stoppedRules()
 	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
-	if waiting {
+	if waiting && !x.scheduled() {
 		x.noConsumer()
 	}
 	x.eachShard(x.failures)
@@ -156,6 +156,9 @@ func (q *Queue) LastPoll() (at int64, by *inspect.Client) {
 	}
 	return at, by
 }
+
+// scheduled reports whether the queue holds schedules or delayed topic messages. Only the broker itself consumes it.
+func (x *explainer) scheduled() bool { return strings.HasPrefix(x.Name, settings.ScheduledPrefix) }
 
 func (x *explainer) noConsumer() {
 	waiting := messages(x.Ready + x.Blocked)
@@ -429,7 +432,11 @@ func (x *explainer) groups(s *Shard) {
 }
 
 func (x *explainer) delays(s *Shard) {
-	if s.Backoff > 0 {
+	if s.Backoff > 0 && x.scheduled() {
+		x.add("backoff", "They also wait while their user is disabled.", "broker status",
+			"The broker has postponed %s that it could not send yet. It tries again %s.",
+			messages(int64(s.Backoff)), x.until(s.BackoffUntil))
+	} else if s.Backoff > 0 {
 		x.add("backoff", "If they keep failing, check the consumer's log and the queue's redelivery settings.",
 			x.command("peek --state backoff"),
 			"Consumers have released %s with a delay%s. The next retry is %s.",

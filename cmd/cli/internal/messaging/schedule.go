@@ -51,7 +51,11 @@ func newScheduleListCommand(std command.Streams, c *command.Client) *cobra.Comma
 			if s.Topic != "" {
 				to = "topic " + s.Topic
 			}
-			t.Add(s.Name, when, command.Dash(s.Zone), to, s.Next.Format(time.RFC3339), command.Dash(s.User))
+			next := s.Next.Format(time.RFC3339)
+			if s.Error != "" {
+				next += " (overdue)"
+			}
+			t.Add(s.Name, when, command.Dash(s.Zone), to, next, command.Dash(s.User))
 			names = append(names, s.Name)
 		}
 		return out.Show(all, t, names...)

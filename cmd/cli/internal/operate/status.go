@@ -112,6 +112,7 @@ func readStatus(ctx context.Context, c *command.Client) (*brokerStatus, error) {
 		Role:      "unknown",
 		Listeners: node.Listeners,
 		Checks:    node.Checks,
+		Problems:  node.Problems,
 		Warnings:  node.Warnings,
 	}
 	s.check("not ready", c.CheckHealth(ctx, adminapi.CheckReadiness, io.Discard))
@@ -202,6 +203,7 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *command.Client) error 
 		Partial:        o.Partial,
 	}
 	s.Totals.MoreDeadLetters = o.MoreDeadLetters
+	s.Problems = append(s.Problems, o.Problems...)
 	s.Attention = o.Attention
 	s.MoreAttention = o.MoreAttention
 	s.Stopped = o.Stopped
@@ -277,7 +279,7 @@ func (s *brokerStatus) table() (t command.Table) {
 	}
 
 	addFirst(&t, "problem", s.Problems)
-	addFirst(&t, "warning", s.Warnings)
+	addFirst(&t, "warning", slices.DeleteFunc(slices.Clone(s.Warnings), s.isQuotedByProblem))
 	addFirst(&t, "stopped", s.Stopped)
 	if len(s.Stopped) > 0 {
 		t.Add("", "their users are disabled, removed or anonymous, or lack a permission; "+
@@ -298,6 +300,11 @@ func (s *brokerStatus) table() (t command.Table) {
 		t.Add("", "for details, run 'broker queue explain NAME'")
 	}
 	return t
+}
+
+// isQuotedByProblem reports whether a warning has become a problem, so that the table need not show it twice.
+func (s *brokerStatus) isQuotedByProblem(warning string) bool {
+	return slices.ContainsFunc(s.Problems, func(problem string) bool { return strings.Contains(problem, warning) })
 }
 
 func diskText(d *adminapi.DiskUsage) string {

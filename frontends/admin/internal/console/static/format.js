@@ -21,6 +21,7 @@ export function bytes(n) {
 
 // age formats the time elapsed since an API timestamp.
 export const age = (time) => (time ? duration(now() - Date.parse(time)) : '');
+export const isPast = (time) => Date.parse(time) <= now();
 export const until = (time) => duration(Date.parse(time) - now());
 
 // duration formats a number of milliseconds.

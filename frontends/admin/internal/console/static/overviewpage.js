@@ -20,6 +20,7 @@ export function overviewPage(_, __, { node }) {
   const checks = el('ul');
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
+  const failing = el('p', { class: 'warning bad lines', hidden: true });
   const warnings = el('p', { class: 'warning lines', hidden: true });
   const stopped = el('p', { class: 'warning', hidden: true });
   const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
@@ -41,7 +42,7 @@ export function overviewPage(_, __, { node }) {
   const attention = attentionPanel();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, warnings, stopped, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
+  const rest = el('div', { class: 'stack' }, failing, warnings, stopped, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
   const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -61,7 +62,11 @@ export function overviewPage(_, __, { node }) {
     ]);
     draw(all);
     const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
-    const pending = shards.warnings ?? cluster.warnings ?? own.warnings ?? []; // each list includes the next
+    const lasting = [...own.problems ?? [], ...all.problems ?? []];
+    failing.hidden = !lasting.length;
+    setText(failing, ['Problems:', ...lasting].join('\n'));
+    const pending = (shards.warnings ?? cluster.warnings ?? own.warnings ?? []) // each list includes the next
+      .filter((w) => !lasting.some((p) => p.includes(w)));
     stopped.hidden = !all.stopped;
     setText(stopped, all.stopped ? `Stopped, because their users are disabled, removed or lack a permission: ${all.stopped.join('; ')}.` : '');
     warnings.hidden = !pending.length;

@@ -6,7 +6,7 @@ import { button, choice, field, queueLink, row, text } from './components.js';
 import { dialog } from './dialog.js';
 import { pagedList } from './list.js';
 import { messageFields } from './messagefields.js';
-import { cli, timestamp, until } from './format.js';
+import { age, cli, isPast, timestamp, until } from './format.js';
 
 const columns = ['Name', 'When', 'Sends to', 'Next run', 'User', ''];
 
@@ -24,13 +24,14 @@ export function schedulesPage(_, query, { refresh }) {
 
 function scheduleRow(s, refresh) {
   const next = el('span');
+  const delayed = s.error && el('p', { class: 'warning bad' }, `Overdue: ${s.error}.`);
   const when = s.cron ? [el('code', {}, s.cron), ' ', s.zone || 'UTC'] : `every ${s.period}`;
   const editable = !!s.message; // a client's schedule has no message here
   const r = row([
-    s.name, when, s.queue ? queueLink(s.queue) : ['topic ', el('code', {}, s.topic)], next, s.user ?? '',
+    s.name, when, s.queue ? queueLink(s.queue) : ['topic ', el('code', {}, s.topic)], el('div', {}, next, delayed || ''), s.user ?? '',
     el('div', { class: 'buttons needs-operator' }, editable && button('Edit', () => edit(s, refresh)), button('Remove', () => remove(s, refresh))),
   ], columns);
-  return { node: r.node, update: (now) => setText(next, `${timestamp(now.next)} (in ${until(now.next)})`) };
+  return { node: r.node, update: (now) => setText(next, `${timestamp(now.next)} (${isPast(now.next) ? `${age(now.next)} ago` : `in ${until(now.next)}`})`) };
 }
 
 function edit(s, refresh) {
