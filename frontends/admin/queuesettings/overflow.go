@@ -21,6 +21,12 @@ const overflowRequired = "a limit on a durable subscription or persistent sessio
 	`add "overflow: drop-oldest" (--overflow drop-oldest) to discard its oldest messages when it is full, ` +
 	`or "overflow: reject" (--overflow reject) to refuse the publishes that match it`
 
+// splitRequired is for a policy that also limits ordinary queues. Either overflow would change what one of the two kinds does.
+const splitRequired = "a limit on a durable subscription or persistent session must state overflow, " +
+	"and this policy also limits ordinary queues: split it into two policies, one for the queues without overflow, " +
+	`and one for the subscriptions with "overflow: drop-oldest" (--overflow drop-oldest) to discard their oldest messages, ` +
+	`or "overflow: reject" (--overflow reject) to refuse the publishes that match them`
+
 // subscriptionPrefixes start the names of the queues of MQTT sessions, $share groups and durable subscriptions.
 var subscriptionPrefixes = []string{"mqtt/", "share/", "dsub/"}
 
@@ -29,9 +35,15 @@ var subscriptionPrefixes = []string{"mqtt/", "share/", "dsub/"}
 func CheckOverflow(list []configs.Policy) error {
 	var errs []error
 	for i, declared := range list {
-		if p := (policy{Policy: declared}); p.lacksOverflow() {
-			errs = append(errs, fmt.Errorf("policies[%d].%s: %s", i, p.limitKeys()[0], overflowRequired))
+		p := policy{Policy: declared}
+		if !p.lacksOverflow() {
+			continue
 		}
+		reason := overflowRequired
+		if p.limitsQueues() {
+			reason = splitRequired
+		}
+		errs = append(errs, fmt.Errorf("policies[%d].%s: %s", i, p.limitKeys()[0], reason))
 	}
 	return errors.Join(errs...)
 }
@@ -40,8 +52,7 @@ func CheckOverflow(list []configs.Policy) error {
 // not if the policy also limits ordinary queues, which refuse messages, or if one of the others may supply another overflow.
 func DropsImplicitly(stored configs.Policy, others []configs.Policy) bool {
 	p := policy{Policy: stored}
-	limitsQueues := p.appliesTo("queues", "standard", "auto-created") && !p.matchesOnlySubscriptions()
-	if !p.lacksOverflow() || p.Overflow != "" || limitsQueues {
+	if !p.lacksOverflow() || p.Overflow != "" || p.limitsQueues() {
 		return false
 	}
 	return !slices.ContainsFunc(others, func(other configs.Policy) bool {
@@ -61,6 +72,11 @@ func (p *policy) mayShareSubscriptions(other *policy) bool {
 	a, errA := parseMatch(p.Policy)
 	b, errB := parseMatch(other.Policy)
 	return errA == nil && errB == nil && a.Overlaps(b.Pattern)
+}
+
+// limitsQueues reports whether p's limits can apply to ordinary queues.
+func (p *policy) limitsQueues() bool {
+	return p.appliesTo("queues", "standard", "auto-created") && !p.matchesOnlySubscriptions()
 }
 
 func (p *policy) lacksOverflow() bool {

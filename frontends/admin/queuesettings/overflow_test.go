@@ -55,6 +55,22 @@ func TestPolicyThatNamesDurableSubscriptionsMustStateOverflow(t *testing.T) {
 	}
 }
 
+func TestLimitWithAMixedScopeMustBeSplit(t *testing.T) {
+	for _, c := range []struct {
+		policy configs.Policy
+		split  bool
+	}{
+		{limit(">", "", "queues", "durable"), true},
+		{limit(">", "", "durable"), false},
+		{limit("mqtt/#", ""), false},
+	} {
+		err := CheckOverflow([]configs.Policy{c.policy})
+		if err == nil || strings.Contains(err.Error(), "split it into two policies") != c.split {
+			t.Errorf("%s %v: got error %v, want advice to split: %t", c.policy.Match, c.policy.ApplyTo, err, c.split)
+		}
+	}
+}
+
 func TestGeneralLimitSkipsOnlySubscriptions(t *testing.T) {
 	virtual := settings.ImplicitQueueConfig("Consumer.a.VirtualTopic.t", true)
 	chosen := virtual.Clone()
