@@ -151,6 +151,14 @@ func (a *Account) MaxBytes() int64 {
 	return a.pool.maxCapacity
 }
 
+// Capacity returns how much all accounts may hold now. It is less than MaxBytes while other uses have borrowed memory.
+func (a *Account) Capacity() int64 {
+	if a == nil {
+		return math.MaxInt64
+	}
+	return a.pool.capacity()
+}
+
 // heavyBytes returns the usage above which a user is heavy, and so is the first to wait during a shortage.
 func (p *Pool) heavyBytes() int64 { return p.maxCapacity / 8 }
 

@@ -89,6 +89,31 @@ func TestLargeWaitingQueuesLeaveMemoryForOthers(t *testing.T) {
 	}
 }
 
+func TestWaitingPublishesOfAFleetLeaveMemoryForDeliveries(t *testing.T) {
+	const capacity = 16 << 20
+	pool := budget.NewPool(capacity, discardLogger())
+	var total atomic.Int64
+	m := &core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: make([]byte, 100)}}}
+	for device := range 500 {
+		q := newWaitingQueue(pool.Open(0, func() {}), &total)
+		for q.add(publishRequest{qos: 1}, m) {
+		}
+		if q.first() == nil {
+			t.Fatalf("the first publish of device %d may not wait", device)
+		}
+	}
+	healthy := pool.Open(0, func() {})
+	if !healthy.MayPrefetch(budget.Output, 2*budget.SmallBytes) {
+		t.Errorf("a healthy client may not prefetch while waiting publishes take %d of %d bytes", total.Load(), capacity)
+	}
+
+	healthy.Add(capacity / 2)
+	q := newWaitingQueue(pool.Open(0, func() {}), &total)
+	if !q.add(publishRequest{qos: 1}, m) || q.add(publishRequest{qos: 1}, m) {
+		t.Errorf("%d publishes wait while memory is short, want 1", len(q.publishes))
+	}
+}
+
 // attemptCounter is a core.Tracer that counts publishes.
 type attemptCounter struct{ atomic.Int64 }
 

@@ -15,9 +15,13 @@ const (
 	// maxWaitingBytes limits the memory of one client's waiting publishes, unless there is only one. It is enough for
 	// an hour of five small messages per second, from a library that does not limit its publishes in flight.
 	maxWaitingBytes = 16 << 20
-	// While the waiting publishes of all clients take one such part of the memory for clients, each client may only
-	// have budget.SmallBytes. Deliveries to other clients would otherwise slow down.
-	waitingMemoryParts = 4
+	// The waiting publishes of all clients may take this many eighths of the memory for clients. The second limit is for
+	// queues of up to budget.SmallBytes. Both are below four eighths, where deliveries to other clients slow down.
+	largeQueueEighths = 2
+	smallQueueEighths = 3
+	// guaranteedWaitingBytes is the size up to which a client's first publish may wait whatever the others hold. It is
+	// of the order of the connection's own memory, so the limit on connections bounds the total.
+	guaranteedWaitingBytes = 4 << 10
 	// waitingOverhead estimates the memory of a publish in the list and the maps of a waitingQueue.
 	waitingOverhead = 128
 )
@@ -71,15 +75,18 @@ func (q *waitingQueue) add(r publishRequest, m *core.TopicPublish) bool {
 }
 
 func (q *waitingQueue) mayGrow(size int) bool {
+	eighths := int64(largeQueueEighths)
 	switch {
+	case q.bytes == 0 && size <= guaranteedWaitingBytes:
+		return true
 	case q.account.NearShare():
 		return false
 	case q.bytes+size <= budget.SmallBytes:
-		return true
+		eighths = smallQueueEighths
 	case q.bytes > 0 && q.bytes+size > maxWaitingBytes:
 		return false
 	}
-	return q.total.Load()+int64(size) <= q.account.MaxBytes()/waitingMemoryParts
+	return q.total.Load()+int64(size) <= q.account.Capacity()/8*eighths
 }
 
 // first returns the oldest publish, or nil.
