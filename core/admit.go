@@ -21,7 +21,8 @@ const (
 	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
 	fromDeadLetter
-	fromSchedule // a schedule that replaces its predecessor
+	fromUndeliverable // a copy that a publish puts in a subscription's dead-letter queue or holding queue
+	fromSchedule      // a schedule that replaces its predecessor
 )
 
 // limits is a set of the limits that a queue puts on new messages.
@@ -57,8 +58,9 @@ func (a *admission) exemptions() limits {
 		fromDeferred:  limitLength,
 		fromBroadcast: limitLength | limitShares,
 		// A refused dead letter would be delivered again and again, and block its FIFO group.
-		fromDeadLetter: limitSize | limitLength,
-		fromSchedule:   limitLength | limitShares,
+		fromDeadLetter:    limitSize | limitLength,
+		fromUndeliverable: limitSize | limitLength,
+		fromSchedule:      limitLength | limitShares,
 	}[a.from]
 	if a.samePayer {
 		exempt |= limitShares

@@ -43,6 +43,11 @@ func (s *Subscribed) deadLetterDestination(l *queueOpsList) (*queue, error) {
 			return nil, err
 		}
 	}
+	if s.hasFIFODeadLetters() { // a new copy must not overtake the held ones
+		if held, err := subscriberQueue(l.queue, s.HoldingQueue); held != nil || err != nil {
+			return held, err
+		}
+	}
 	refusal := s.EnsureDeadLetterQueue(c)
 	if refusal == nil {
 		return createdQueue(l, s.DeadLetterQueue)
@@ -58,6 +63,12 @@ func (s *Subscribed) deadLetterDestination(l *queueOpsList) (*queue, error) {
 		return nil, err
 	}
 	return createdQueue(l, s.HoldingQueue)
+}
+
+// isHoldingQueue reports whether cfg is that of a [Subscription.HoldingQueue]. Its memory is charged to its user, but never
+// refused. That is bounded, because a subscription has at most one.
+func isHoldingQueue(cfg *settings.QueueConfig) bool {
+	return cfg.ForDeadLetters && cfg.Charge == settings.ChargeNone
 }
 
 // createdQueue is like subscriberQueue for a queue that has just been found or created. If it has been deleted since, the

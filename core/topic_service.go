@@ -110,7 +110,8 @@ type Subscription struct {
 	// The queue is created on demand; see [Subscription.EnsureDeadLetterQueue].
 	DeadLetterQueue string
 	// HoldingQueue, if not empty, is an internal queue of the service. It is created on demand, and takes the place of a
-	// DeadLetterQueue that its user cannot create or write to. The service must move its messages on.
+	// DeadLetterQueue that its user cannot create or write to. The service must move its messages on, and delete it.
+	// A FIFO DeadLetterQueue gets no copies directly while the HoldingQueue exists.
 	HoldingQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
@@ -638,7 +639,7 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	d.assignLane(&m, cfg)
 	c.address(&d, b, to.q, reader)
 	if to.deadLetter {
-		d.from = fromDeadLetter
+		d.from = fromUndeliverable
 		d.optional = c.publish.SkipFull // only a share can refuse a dead letter
 	} else if to.redirectable {
 		d.from = fromCopy

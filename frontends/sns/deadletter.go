@@ -16,11 +16,20 @@ import (
 // cannot create or write to; see core.Subscription.HoldingQueue.
 const holdingQueues = prefix + "held/"
 
-var errTopicDenied = errors.New("the user who chose the dead-letter queue may not read the topic")
+var (
+	errTopicDenied       = errors.New("the user who chose the dead-letter queue may not read the topic")
+	errNoDeadLetterQueue = errors.New("the subscription has no RedrivePolicy")
+)
 
 // holdingQueue returns the name of the subscription's holding queue, which rarely exists.
 func (r *subscriptionRecord) holdingQueue() string {
 	return holdingQueues + strings.TrimPrefix(r.outboxQueue(), outboxQueues)
+}
+
+// mayHold reports whether the subscription's holding queue exists, or cannot be read.
+func (s *service) mayHold(ctx context.Context, sub *subscription) bool {
+	_, err := s.broker.Queue(ctx, sub.holdingQueue())
+	return !errors.Is(err, core.ErrNoQueue)
 }
 
 // prepareDeadLetterQueue checks that c may pass the topic's messages to the subscription's dead-letter queue, and creates
@@ -71,7 +80,7 @@ func (r *outboxRunner) runHeld() {
 }
 
 // moveAllHeld moves the messages of the holding queues to their dead-letter queues, and deletes those that are then empty.
-// If the subscription has ended, or no longer has a dead-letter queue, the messages stay for an operator.
+// If the subscription no longer has a dead-letter queue, the messages stay for an operator.
 func (r *outboxRunner) moveAllHeld(ctx context.Context) {
 	queues, err := r.broker.Queues(ctx, holdingQueues, "", math.MaxInt32)
 	if err != nil || len(queues) == 0 {
@@ -91,21 +100,22 @@ func (r *outboxRunner) moveAllHeld(ctx context.Context) {
 	}
 }
 
-// byHoldingQueue returns the subscriptions that have a dead-letter queue, by the name of their holding queue.
+// byHoldingQueue returns the subscriptions by the name of their holding queue.
 func (s *service) byHoldingQueue() map[string]*subscription {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	owners := make(map[string]*subscription)
 	for _, sub := range s.subscriptions {
-		if sub.deadLetterQueue != "" {
-			owners[sub.holdingQueue()] = sub
-		}
+		owners[sub.holdingQueue()] = sub
 	}
 	return owners
 }
 
 // moveHeld empties one holding queue. It stops at the first error, so that the messages stay in order.
 func (r *outboxRunner) moveHeld(ctx context.Context, sub *subscription, queue string) error {
+	if sub.deadLetterQueue == "" {
+		return errNoDeadLetterQueue
+	}
 	c := r.clientOf(cmp.Or(sub.DeadLetterUser, sub.User))
 	if err := prepareDeadLetterQueue(c, sub); err != nil {
 		return err

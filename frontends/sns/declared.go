@@ -294,9 +294,10 @@ func (d *topicSection) release(ctx context.Context, pass *declared.Pass, kept de
 	return nil
 }
 
-// end gives a subscription no further messages. A webhook remains until it has been sent those that it has.
+// end gives a subscription no further messages. It remains until those in its outbox and its holding queue have left.
 func (s *service) end(ctx context.Context, sub *subscription) error {
-	if !sub.isHTTP() || sub.State != stateConfirmed {
+	mayHaveMessages := sub.isHTTP() || s.mayHold(ctx, sub)
+	if !mayHaveMessages || sub.State != stateConfirmed {
 		return s.deleteSubscription(ctx, s.broker, sub)
 	}
 	r := sub.subscriptionRecord
@@ -316,9 +317,14 @@ func (s *service) deleteIfEnded(ctx context.Context, sub *subscription) error {
 	if err := awaitChanges(ctx, s.broker); err != nil { // the last copies are then counted
 		return err
 	}
-	stats, err := s.broker.Stats(ctx, sub.queue)
-	if err != nil || stats.Messages > 0 {
-		return err
+	if s.mayHold(ctx, sub) {
+		return nil
+	}
+	if sub.isHTTP() {
+		stats, err := s.broker.Stats(ctx, sub.queue)
+		if err != nil || stats.Messages > 0 {
+			return err
+		}
 	}
 	return s.deleteSubscription(ctx, s.broker, sub)
 }

@@ -2,6 +2,7 @@ package sns
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -37,24 +38,39 @@ func (r *outboxRunner) noteKeptDeadLetter(sub *subscription) {
 
 // noteHeld records the outcome of emptying the subscription's holding queue.
 func (r *outboxRunner) noteHeld(sub *subscription, err error) {
-	if err == nil {
-		r.broker.Failures().Clear(failures.DeadLetter, sub.holdingQueue())
-		return
+	queue := sub.holdingQueue()
+	switch {
+	case err == nil:
+		r.broker.Failures().Clear(failures.DeadLetter, queue)
+	case errors.Is(err, errNoDeadLetterQueue):
+		r.broker.Failures().Fail(failures.DeadLetter, queue, func() failures.Failure {
+			return failures.Failure{
+				Subject: deadLettersName(sub),
+				Cause:   fmt.Sprintf("stay in the queue %q, because the subscription no longer has a dead-letter queue", queue),
+				Remedy:  "give it one, or discard them with " + printable.Hint("broker", "queue", "rm", "--", queue),
+				Queues:  []string{queue},
+			}
+		})
+	default:
+		r.noteDeadLetters(sub, queue, err.Error())
 	}
-	r.noteDeadLetters(sub, sub.holdingQueue(), err.Error())
 }
 
 // noteDeadLetters records why dead letters stay in one of the subscription's internal queues.
 func (r *outboxRunner) noteDeadLetters(sub *subscription, queue, reason string) {
 	r.broker.Failures().Fail(failures.DeadLetter, queue, func() failures.Failure {
 		return failures.Failure{
-			Subject: fmt.Sprintf("the dead letters of subscription %s of SNS topic %q", sub.publicID(), sub.Topic),
+			Subject: deadLettersName(sub),
 			Cause:   fmt.Sprintf("cannot move to the queue %q", sub.deadLetterQueue),
 			Detail:  reason,
 			Remedy:  "create that queue, let the subscription's user write to it, or make room in it",
 			Queues:  []string{queue},
 		}
 	})
+}
+
+func deadLettersName(sub *subscription) string {
+	return fmt.Sprintf("the dead letters of subscription %s of SNS topic %q", sub.publicID(), sub.Topic)
 }
 
 // webhookName names a subscription without any part of its URL, because the name is also the label of a metric.

@@ -404,6 +404,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 	return nil
 }
 
+// deleteSubscription deletes a subscription with the messages that wait in its internal queues.
 func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *subscription) error {
 	tx := c.Begin()
 	_ = tx.DropRecord(subscriptionRecords + sub.ID) // cannot fail: the name is valid
@@ -414,6 +415,7 @@ func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *s
 	if sub.isHTTP() {
 		s.deleteQueue(ctx, sub.queue)
 	}
+	s.deleteQueue(ctx, sub.holdingQueue())
 	return nil
 }
 
@@ -441,6 +443,7 @@ func (s *service) sweep(ctx context.Context) {
 	used := make(map[string]bool) // a listed queue cannot belong to a later subscription, because IDs are not reused
 	for id, sub := range s.subscriptions {
 		used[sub.queue] = true
+		used[sub.holdingQueue()] = true
 		expired := sub.State != stateConfirmed && !sub.Declared && s.host.Now().UnixMilli() >= sub.TokenExpires
 		if sub.State == stateEnding {
 			steps = append(steps, func() { _ = s.deleteIfEnded(ctx, s.subscriptions[id]) })
@@ -463,7 +466,7 @@ func (s *service) sweep(ctx context.Context) {
 	for _, name := range queues {
 		steps = append(steps, func() {
 			leftover := s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && !used[name]
-			if leftover && !strings.HasPrefix(name, holdingQueues) { // see moveAllHeld
+			if leftover {
 				s.deleteQueue(ctx, name)
 			}
 		})

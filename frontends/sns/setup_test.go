@@ -68,6 +68,7 @@ type broker struct {
 	hooks       []core.Interceptor
 	space       func() (used, free int64)
 	commitBytes int64        // core.Options.CommitBytes
+	storedBytes int64        // core.Options.BindingBytes
 	memory      *budget.Pool // replaces the very large pool of the test host
 
 	t      testing.TB
@@ -119,6 +120,7 @@ func (b *broker) start(t testing.TB) *broker {
 		Users: &usertest.Users{Access: b.acl.Load, Limits: b.quotas.Load}, Interceptors: b.hooks,
 	}
 	o.CommitBytes, o.Space = b.commitBytes, b.space
+	o.BindingBytes = b.storedBytes
 	if !b.disabled {
 		b.ok(b.plugin.Init(host))
 		frontendtest.WithPlugins(b.plugin)(&o)
