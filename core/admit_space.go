@@ -2,8 +2,6 @@ package core
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -74,17 +72,6 @@ func (f *fanout) countedBytes() (size int64) {
 		size += f.base[i].counted
 	}
 	return size
-}
-
-// refuseCopy counts a publish that fails because the named queue cannot take its copy, and returns the error. The cause
-// is the queue's own error, or nil. For a used share, the result wraps ErrQuota as well as ErrCopyRefused.
-func (e *Engine) refuseCopy(queue string, cause error) error {
-	e.refused[refusedFull].Add(1)
-	e.discards.WarnFull(queue)
-	if errors.Is(cause, ErrQuota) {
-		return fmt.Errorf("queue %q: %w%.0w", queue, cause, ErrCopyRefused) // %.0w omits "queue is full"
-	}
-	return fmt.Errorf("queue %q: %w", queue, ErrCopyRefused)
 }
 
 // countSubscriptions adds the subscriptions of an earlier run to e.subscriptions. A loaded queue reports its own backlog.

@@ -74,7 +74,8 @@ func (s *smallStore) flood(name string, body int, space int64) (accepted int64) 
 	s.t.Helper()
 	for s.used.Load() < smallStoreBytes/10*9 {
 		if err := s.offer(name, body, space); err != nil {
-			s.fails(err, core.ErrCopyRefused, "session/"+name)
+			s.fails(err, core.ErrCopyRefused, "share of the store")
+			s.conceals(err, "session/"+name)
 			return accepted
 		}
 		accepted++

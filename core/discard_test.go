@@ -66,7 +66,9 @@ func TestUsedShareRefusesThePublishIfTheSubscriberMayPublish(t *testing.T) {
 		large := core.Message{Body: make([]byte, 200<<10)}
 		n.ok(n.declare("bob", "b-q", settings.ImplicitQueueConfig("b-q", true), core.Binding{Filter: "news/x"}))
 		n.ok(n.publish("bob", "news/x", large))
-		n.fails(n.publish("bob", "news/x", large), core.ErrQueueFull, "b-q")
+		err := n.publish("bob", "news/x", large)
+		n.fails(err, core.ErrQueueFull, "share of the store")
+		n.conceals(err, "b-q")
 		n.holds("b-q", 1)
 		n.discarded(discard.Overflow, 0)
 	})

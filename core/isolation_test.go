@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -477,11 +478,24 @@ func TestUnloadedGroupsCannotBeLoadedWithoutBound(t *testing.T) {
 			time.Sleep(time.Second)
 			n.restart()
 		}
-		n.fails(n.publish("bob", "news/x", core.Message{}), core.ErrCopyRefused, "a-3")
+		n.ok(n.send("ann", "a-1", core.Message{}))
+		n.ok(n.send("ann", "a-2", core.Message{}))
+		n.fails(n.send("ann", "a-3", core.Message{}), core.ErrQuota)
+		for range failures.MinAge/time.Second + 1 { // idle queues would be unloaded, which makes room
+			time.Sleep(time.Second)
+			n.ok(n.send("ann", "a-1", core.Message{}))
+			n.ok(n.send("ann", "a-2", core.Message{}))
+		}
+		n.hasProblem(`publishes to the queue "a-3" are refused, because a share of memory is used up`)
+
+		err := n.publish("bob", "news/x", core.Message{})
+		n.fails(err, core.ErrCopyRefused, "share of node.memory_limit")
+		n.conceals(err, "a-3", "ann")
 		n.discarded(discard.Overflow, 0)
-		_, err := n.receive("ann", "a-3", nil)
+		_, err = n.receive("ann", "a-3", nil)
 		n.fails(err, core.ErrQuota, `user "ann"`)
 		n.ok(n.as("ann").Purge(t.Context(), "a-1"))
+		n.hasProblem("")
 		n.holds("a-3", 140)
 	})
 }

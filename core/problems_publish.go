@@ -1,10 +1,12 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/leasemq/broker/core/failures"
+	"github.com/leasemq/broker/core/internal/retained"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -90,11 +92,30 @@ func (q *queue) notePublisherRefusal(user string, size int64, refusal error) {
 	})
 }
 
-// noteMemoryRefusal records that the payer of q had no memory for a publish. That is a problem while refusals continue.
+const memoryRemedy = "consume or purge the messages, or raise node.memory_limit"
+
+// noteLoadRefusal records the result of usableLocked for a publish, if the payer of q had no memory to load it.
+func (q *queue) noteLoadRefusal(refusal error) {
+	if !errors.Is(refusal, ErrQuota) {
+		return
+	}
+	e := q.engine
+	e.failures.Fail(failures.Publish, q.name, func() failures.Failure {
+		name := q.name
+		f := publishFailure(name, "memory", refusal, memoryRemedy)
+		f.Check = func(time.Duration) failures.State {
+			return e.stateOfQueue(name, func(q *queue) bool { return !q.loaded && q.admitLoadLocked() != nil })
+		}
+		return f
+	})
+}
+
+// noteMemoryRefusal records that the payer of q had no memory for the message groups of a very large publish. Ordinary ones
+// still succeed, so that is a problem only while refusals continue.
 func (q *queue) noteMemoryRefusal(from source, refusal error) {
 	if from.publishes() {
 		q.engine.failures.Fail(failures.Publish, q.name, func() failures.Failure {
-			return publishFailure(q.name, "memory", refusal, "consume or purge the messages, or raise node.memory_limit")
+			return publishFailure(q.name, "memory", refusal, memoryRemedy)
 		})
 	}
 }
@@ -109,14 +130,21 @@ func publishFailure(queue, resource string, refusal error, remedy string) failur
 	}
 }
 
-// noteRetainedRefusal is like noteMemoryRefusal for a user's retained messages.
-func (e *Engine) noteRetainedRefusal(user string, refusal error) {
+// noteRetainedRefusal records that a user's share had no room for retained messages.
+func (e *Engine) noteRetainedRefusal(user string, refused []retained.Update, refusal error) {
 	e.failures.Fail(failures.Publish, "\x00"+user, func() failures.Failure { // no queue has such a name
+		var size int64
+		for _, u := range refused {
+			size += int64(len(u.Topic) + len(u.Record))
+		}
 		return failures.Failure{
 			Subject: fmt.Sprintf("retained messages of user %.100q", user),
 			Cause:   "are refused, because a share of the store or of memory is used up",
 			Detail:  refusal.Error(),
 			Remedy:  "delete some, or raise the limit that the error names",
+			Check: func(quiet time.Duration) failures.State {
+				return failures.OngoingIf(e.retained.ExceedsShare(user, probedBytes(size, quiet)))
+			},
 		}
 	})
 }

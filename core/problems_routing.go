@@ -50,6 +50,9 @@ func (q *queue) noteMissingTarget(target string) {
 // noteMissingQueue records that s has selected a message, and that its queue does not exist.
 func (s *Subscribed) noteMissingQueue() {
 	e := s.engine
+	if e.names.reservedQueue(s.Queue) {
+		return // only its service can create that queue, and omits it to discard the copies
+	}
 	e.failures.Fail(failures.Copy, s.Queue+"\x00\x00"+s.Topic, func() failures.Failure {
 		return failures.Failure{
 			Subject: fmt.Sprintf("the subscription of queue %q to topic %q", s.Queue, s.Topic),
@@ -69,7 +72,7 @@ func (e *Engine) noteCopyFailure(id, subject string, err error) {
 		return failures.Failure{
 			Subject: subject,
 			Cause:   "cannot be stored",
-			Detail:  err.Error(),
+			Detail:  withNames(err),
 			Remedy:  "make room in the subscribers' queues or on the disk; the broker keeps trying",
 			Queues:  []string{id},
 		}

@@ -40,7 +40,11 @@ func (e *Engine) noteRun(holder string, s *storedSchedule, err error) {
 		}
 		f.Cause, f.Detail, f.Remedy = s.diagnose(err)
 		f.Cause = "cannot run, because " + f.Cause
-		f.Remedy += ", or remove the schedule with " + printable.Hint("broker", "schedule", "rm", "--", s.Name)
+		if holder == namedRepeatQueue {
+			f.Remedy += ", or remove the schedule with " + printable.Hint("broker", "schedule", "rm", "--", s.Name)
+		} else {
+			f.Remedy += ", or have its client remove the schedule" // the command removes every user's with that name
+		}
 		return f
 	})
 }
@@ -59,7 +63,7 @@ func (s *Schedule) diagnose(err error) (cause, detail, remedy string) {
 	case errors.Is(err, ErrQueueFull) && !errors.Is(err, ErrCopyRefused):
 		return "its " + destination + " is full", "", "consume its messages or raise its limit"
 	}
-	return "its " + destination + " refuses the message", err.Error(), "remove the cause of that error"
+	return "its " + destination + " refuses the message", withNames(err), "remove the cause of that error"
 }
 
 // noteDelayedPublish records the outcome of publishing a delayed topic message that the named queue holds.
@@ -72,7 +76,7 @@ func (e *Engine) noteDelayedPublish(holder, topic string, err error) {
 		return failures.Failure{
 			Subject: fmt.Sprintf("delayed messages for the topic %.200q", match.HideToken(topic)),
 			Cause:   "are due, but cannot be published",
-			Detail:  err.Error(),
+			Detail:  withNames(err),
 			Remedy:  "make room in the subscribers' queues or on the disk; the broker keeps trying",
 			Queues:  []string{holder},
 		}

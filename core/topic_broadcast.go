@@ -781,7 +781,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		if err := p.check(); err != nil {
 			return err
 		}
-		if err := p.checkRequiredCopies(); err != nil {
+		if err := p.checkRequiredCopies(l.publisher); err != nil {
 			return err
 		}
 		for _, d := range p.pending {

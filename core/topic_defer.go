@@ -389,7 +389,7 @@ func (f *fanout) splitDeferred(l *queueOpsList, bindings []*binding) (_ []*bindi
 		if checksSpace && err == nil {
 			if cause := f.checkSubscriptionSpace(b, !e.offline(b)); cause != nil {
 				e.noteSubscriptionRefusal(b.Queue, f.countedBytes())
-				err = e.refuseCopy(b.Queue, cause)
+				err = l.publisher.refuseCopy(b.Queue, cause)
 			}
 		}
 		f.outcomes.deferAll(b)

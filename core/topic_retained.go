@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/retained"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -61,8 +61,8 @@ func (l *queueOpsList) admitRetained(batch *commit.Batch, updates []retained.Upd
 	}
 	c := l.publisher
 	err := c.engine.retained.Admit(batch, updates)
-	if errors.Is(err, ErrQuota) && !c.Account().Limited(quota.RetainedBytes) { // a quota is the operator's choice
-		c.engine.noteRetainedRefusal(c.principal.Name, err)
+	if errors.Is(err, budget.ErrSpaceShare) || errors.Is(err, budget.ErrMemoryShare) { // a quota is the operator's choice
+		c.engine.noteRetainedRefusal(c.principal.Name, updates, err)
 	}
 	return err
 }

@@ -112,7 +112,7 @@ func (n *Node) lastingProblems() (all []failures.Problem) {
 			Subject: "the configuration (" + strings.Join(one.keys, ", ") + ")",
 			Cause:   "is not in effect",
 			Detail:  one.text,
-			Remedy:  "correct it if necessary, and run 'broker reload'",
+			Remedy:  "remove that cause, and run 'broker reload' if the problem remains",
 		}
 		if n.config.Clustered() {
 			p.Detail = n.config.Node.Name + ": " + p.Detail

@@ -35,6 +35,9 @@ import (
 // urlSecret is in the URLs of webhooks and triggers, and must appear in no report.
 const urlSecret = "s3cr3t"
 
+// noResponse is the value of problemNode.status with which the remote closes the connection.
+const noResponse = -1
+
 // problemNode is a node on fake time, and a remote server on real time. The server closes each connection after one request,
 // because fake time stands still while a socket is open.
 type problemNode struct {
@@ -57,6 +60,8 @@ func (n *problemNode) startRemote(t *testing.T, tokens chan<- string) {
 			var m struct{ Token string }
 			_ = json.UnmarshalRead(r.Body, &m)
 			tokens <- m.Token
+		case status == noResponse:
+			panic(http.ErrAbortHandler)
 		case status != 0:
 			w.WriteHeader(int(status))
 		case r.Header.Get("X-Amz-Target") != "":
@@ -192,7 +197,10 @@ func (n *problemNode) flood(destination string) {
 		err = c.Do("SEND", body.String(), "destination", destination, "persistent", "true")
 		time.Sleep(time.Second) // lets the store measure itself
 	}
-	n.contains("the sender's error", err.Error(), "Queue is full", "their share of the disk or of storage.max_size")
+	n.contains("the sender's error", err.Error(), "Queue is full", "a subscriber has used its share of the store")
+	if strings.Contains(err.Error(), "gone") {
+		n.t.Errorf("the sender's error names the subscriber: %v", err)
+	}
 }
 
 // schedule adds the schedule "tick" for the queue q, and waits until its first run is due.
@@ -271,6 +279,30 @@ func problemCases(tokens <-chan string) []problemCase {
 		"queues", "{q: {redelivery: {delay: 10s}}}", "triggers", "[{queue: q, url: 'REMOTE/" + urlSecret + "'}]",
 	}
 	removeTrigger := func(n *problemNode) { noError(n.t, n.reload("triggers", "[]")) }
+	publish := func(n *problemNode) { n.call("2", "POST", snsRequest+"Publish&Message=m", "") }
+	confirm := func(n *problemNode) { n.call("2", "POST", snsRequest+"ConfirmSubscription&Token="+<-tokens, "") }
+	repairWebhook := func(n *problemNode) {
+		repair(n)
+		publish(n)
+	}
+	staysListed := func(n *problemNode) {
+		time.Sleep(2 * time.Hour) // longer than the tracker remembers a failure whose state is unknown
+		if got := n.overview().Problems; len(got) != 1 {
+			n.t.Errorf("the problems are later %q, want one", got)
+		}
+	}
+	declaredWebhook := []string{"sns.topics", "[{name: news, subscriptions: [{url: 'REMOTE/" + urlSecret + "', " +
+		`delivery_policy: '{"healthyRetryPolicy": {"numRetries": 0, "minDelayTarget": 1, "maxDelayTarget": 1}}'}]}]`}
+	loseOneMessage := func(status int32) func(*problemNode) {
+		return func(n *problemNode) {
+			confirm(n)
+			time.Sleep(time.Second) // lets the confirmation request end, because any success ends a failure
+			n.status.Store(status)
+			publish(n)
+		}
+	}
+	removeWebhook := func(n *problemNode) { noError(n.t, n.reload("sns.topics", "[{name: news}]")) }
+	var token string
 
 	return []problemCase{{
 		name: "abandoned subscription", kind: "publish", settings: []string{"storage.max_size", "16MiB"},
@@ -337,10 +369,24 @@ func problemCases(tokens <-chan string) []problemCase {
 			n.status.Store(http.StatusBadGateway)
 			n.call("2", "POST", snsRequest+"Publish&Message=m", "")
 		},
-		want: []string{`SNS topic "news"`, "status 502", "broker sns unsubscribe news"},
-		cures: cures{"unsubscribed": (*problemNode).unsubscribe, "repaired": func(n *problemNode) {
-			repair(n)
-			n.call("2", "POST", snsRequest+"Publish&Message=m", "")
+		want:  []string{`SNS topic "news"`, "status 502", "broker sns unsubscribe news"},
+		cures: cures{"unsubscribed": (*problemNode).unsubscribe, "repaired": repairWebhook},
+	}, {
+		name: "webhook that is gone", kind: "webhook", settings: declaredWebhook, cause: loseOneMessage(http.StatusGone),
+		want:  []string{`SNS topic "news"`, "status 410", "publish a message"},
+		check: staysListed,
+		cures: cures{"repaired": repairWebhook, "removed": removeWebhook},
+	}, {
+		name: "webhook without a response", kind: "webhook", settings: declaredWebhook, cause: loseOneMessage(noResponse),
+		want:  []string{`SNS topic "news"`, "EOF"},
+		check: staysListed,
+		cures: cures{"repaired": repairWebhook},
+	}, {
+		name: "unconfirmed webhook", kind: "webhook", settings: declaredWebhook,
+		cause: func(*problemNode) { token = <-tokens },
+		want:  []string{`SNS topic "news"`, "has not confirmed", "SubscribeURL", "broker reload"},
+		cures: cures{"removed": removeWebhook, "confirmed": func(n *problemNode) {
+			n.call("2", "POST", snsRequest+"ConfirmSubscription&Token="+token, "")
 		}},
 	}, {
 		name: "subscription without a queue", kind: "copy",
@@ -370,6 +416,24 @@ func problemCases(tokens <-chan string) []problemCase {
 			repair(n)
 			n.send("q")
 		}},
+	}, {
+		name: "failing worker with rare retries", kind: "trigger", cause: failWith(http.StatusInternalServerError),
+		settings: []string{"queues", "{q: {redelivery: {delay: 10m}}}", "triggers", "[{queue: q, url: 'REMOTE'}]"},
+		want:     []string{`trigger of queue "q"`, "500"},
+		cures:    cures{"purged": request("POST", "queues/q/purge")},
+	}, {
+		name: "worker that fails every message once", kind: "trigger",
+		settings: []string{
+			"queues", "{q: {dead_letter: {queue: dlq, max_receives: 1}}, dlq: {}}",
+			"triggers", "[{queue: q, url: 'REMOTE'}]",
+		},
+		cause: func(n *problemNode) {
+			failWith(http.StatusInternalServerError)(n)
+			n.send("q")
+			time.AfterFunc(35*time.Second, func() { n.send("q") })
+		},
+		want:  []string{`trigger of queue "q"`, "500"},
+		cures: cures{"removed": removeTrigger},
 	}, {
 		name: "trigger without a queue", kind: "trigger", settings: triggers, cause: request("DELETE", "queues/q"),
 		want:  []string{`trigger of queue "q"`, "does not exist", "create the queue"},
@@ -413,6 +477,17 @@ func problemCases(tokens <-chan string) []problemCase {
 			}
 		},
 		cures: cures{"corrected": func(n *problemNode) { noError(n.t, n.reload("queues", "{q: {}}")) }},
+	}, {
+		name: "declared setting changed by command", kind: "configuration", settings: []string{"queues", "{q: {delay: 1s}}"},
+		cause: func(n *problemNode) {
+			_, err := n.Client().Configure(n.t.Context(), "q", func(c *settings.QueueConfig) error {
+				c.Delay = 2 * time.Second
+				return nil
+			})
+			noError(n.t, err)
+		},
+		want:  []string{"queue q: delay differs", "remove that cause, and run 'broker reload' if the problem remains"},
+		cures: cures{"declared": func(n *problemNode) { noError(n.t, n.reload("queues", "{q: {delay: 2s}}")) }},
 	}, {
 		name: "failed reload", kind: "configuration",
 		cause: func(n *problemNode) {
@@ -480,5 +555,30 @@ func TestBriefFailuresAndPendingRestartsAreNoProblems(t *testing.T) {
 			time.Sleep(5 * time.Second)
 		}
 		n.contains("the warnings", n.api("GET", "node", ""), "restart to apply")
+	})
+}
+
+func TestOneDeadLetterOfAWorkerIsNoProblem(t *testing.T) {
+	n := new(problemNode)
+	n.startRemote(t, nil)
+	synctest.Test(t, func(t *testing.T) {
+		n.start(t, "queues", "{q: {redelivery: {delay: 20s}, dead_letter: {queue: dlq, max_receives: 3}}, dlq: {}}",
+			"triggers", "[{queue: q, url: 'REMOTE'}]")
+		n.status.Store(http.StatusInternalServerError)
+		n.send("q")
+		time.Sleep(70 * time.Second)
+		n.wantNoProblem("after the message has become a dead letter")
+	})
+}
+
+func TestSMSSubscriptionIsNoProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := new(problemNode)
+		n.start(t, "dev", "true")
+		n.api("PUT", snsNews, "{}")
+		n.call("2", "POST", snsRequest+"Subscribe&Protocol=sms&Endpoint=15550100", "")
+		n.call("2", "POST", snsRequest+"Publish&Message=m", "")
+		time.Sleep(2 * time.Minute)
+		n.wantNoProblem("after a text message was discarded")
 	})
 }

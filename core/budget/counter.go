@@ -115,6 +115,9 @@ func (c *Counter) Close() {
 	c.resizeLoanLocked(Payer{}, 0)
 }
 
+// ErrMemoryShare means that a payer has used its share of a [Counter]. It wraps quota.ErrQuota.
+var ErrMemoryShare = fmt.Errorf("%w", quota.ErrQuota)
+
 // Payer is the party to which a [Counter] charges memory: a user, or a queue that has no creator to charge.
 type Payer struct{ User, Queue string }
 
@@ -180,9 +183,9 @@ func (c *Counter) Refuse(p Payer) error {
 	return c.Exhausted(p)
 }
 
-// Exhausted returns an error that wraps quota.ErrQuota and names p and the purpose.
+// Exhausted returns an error that wraps ErrMemoryShare and names p and the purpose.
 func (c *Counter) Exhausted(p Payer) error {
-	return fmt.Errorf("%w: %v has used its share of node.memory_limit for %s", quota.ErrQuota, p, c.Purpose)
+	return fmt.Errorf("%w: %v has used its share of node.memory_limit for %s", ErrMemoryShare, p, c.Purpose)
 }
 
 // Add charges n bytes to p, even if that exceeds the limit. A negative n releases memory.

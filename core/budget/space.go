@@ -76,7 +76,10 @@ func (s *Space) Overdraw(bytes int64) bool {
 	return true
 }
 
-// Check returns an error that wraps quota.ErrQuota if p may not hold messages of the given total size.
+// ErrSpaceShare means that a payer or subscription has used its share of the store. It wraps quota.ErrQuota.
+var ErrSpaceShare = fmt.Errorf("%w", quota.ErrQuota)
+
+// Check returns an error that wraps ErrSpaceShare if p may not hold messages of the given total size.
 func (s *Space) Check(p Payer, bytes int64) error {
 	if s.Measure == nil {
 		return nil
@@ -85,5 +88,5 @@ func (s *Space) Check(p Payer, bytes int64) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the messages of %v have used their share of the disk or of storage.max_size",
-		quota.ErrQuota, p)
+		ErrSpaceShare, p)
 }

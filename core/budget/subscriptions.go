@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-
-	"github.com/leasemq/broker/core/quota"
 )
 
 // Subscriptions keeps the backlogs of persistent sessions and durable subscriptions from filling the store. It is safe
@@ -78,7 +76,7 @@ func (s *Subscriptions) Scarce() bool {
 	return s.Space.Scarce() || s.OfflineBytes > 0 && s.Bytes() > s.OfflineBytes
 }
 
-// Check returns an error that wraps quota.ErrQuota if the named subscription has no space for size more bytes.
+// Check returns an error that wraps ErrSpaceShare if the named subscription has no space for size more bytes.
 func (s *Subscriptions) Check(name string, size int64, online bool) error {
 	if !s.Scarce() {
 		return nil
@@ -94,7 +92,7 @@ func (s *Subscriptions) Check(name string, size int64, online bool) error {
 		s.rankLocked(&s.offlineRanking, held, s.OfflineBytes)
 		if wanted > s.offlineRanking.cutoff {
 			return fmt.Errorf("%w: subscriptions have used their share of the database, and %v is one of the largest; "+
-				"storage.max_size can allow more", quota.ErrQuota, payer)
+				"storage.max_size can allow more", ErrSpaceShare, payer)
 		}
 	}
 
@@ -116,7 +114,7 @@ func (s *Subscriptions) Check(name string, size int64, online bool) error {
 		return nil // the share was used by much larger backlogs
 	}
 	return fmt.Errorf("%w: subscriptions have used their share of the disk or of storage.max_size, "+
-		"and %v is one of the largest", quota.ErrQuota, payer)
+		"and %v is one of the largest", ErrSpaceShare, payer)
 }
 
 // A ranking tells the largest backlogs from the others.

@@ -305,7 +305,7 @@ func (r *outboxRunner) post(
 
 	resp, err := r.client.Load().Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
-		return true, failed.Err // without the URL, which may hold a secret
+		return true, connectionError{failed.Err} // without the URL, which may hold a secret
 	}
 	if err != nil {
 		return true, err
@@ -317,8 +317,20 @@ func (r *outboxRunner) post(
 		return false, nil
 	}
 	retry = resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests
-	return retry, fmt.Errorf("the endpoint responded with status %d", resp.StatusCode)
+	return retry, statusError(resp.StatusCode)
 }
+
+// statusError is the status of a response other than 2xx.
+type statusError int
+
+func (e statusError) Error() string {
+	return fmt.Sprintf("the endpoint responded with status %d", int(e))
+}
+
+// connectionError is the error of a request that got no response.
+type connectionError struct{ error }
+
+func (e connectionError) Unwrap() error { return e.error }
 
 // setPostHeaders sets the headers that are stored with the message, and those that SNS adds to every request.
 func setPostHeaders(ctx context.Context, h http.Header, sub *subscription, p *payload, contentType string) error {

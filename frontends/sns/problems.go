@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/leasemq/broker/core/failures"
@@ -12,15 +13,57 @@ import (
 
 // noteFailure records a failed request. If the message is kept for another attempt, the failure lasts while it waits.
 func (r *outboxRunner) noteFailure(sub *subscription, kept bool, err error) {
+	if sub.declaredButUnconfirmed() {
+		return // noteConfirmation has listed it
+	}
+	dead := sub.delivers() && failsAnyMessage(err)
 	r.broker.Failures().Fail(failures.Webhook, sub.queue, func() failures.Failure {
 		return failures.Failure{
 			Subject: webhookName(sub),
 			Cause:   "gets no messages, because the requests to its endpoint fail",
 			Detail:  fmt.Sprintf("%s: %v", sub.loggedEndpoint(), err),
-			Remedy: "repair the endpoint, or run " +
+			Remedy: "repair the endpoint and publish a message, whose delivery ends the problem, or run " +
 				printable.Hint("broker", "sns", "unsubscribe", "--", sub.Topic, sub.publicID()),
 			Queues: []string{sub.queue},
-			Check:  func(time.Duration) failures.State { return r.stateOf(sub.outbox, kept) },
+			Check:  func(time.Duration) failures.State { return r.stateOf(sub, kept, dead) },
+		}
+	})
+}
+
+// failsAnyMessage reports whether the error of a request concerns the endpoint, so that the next message would fail too.
+func failsAnyMessage(err error) bool {
+	status, _ := errors.AsType[statusError](err)
+	switch status {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusGone,
+		http.StatusBadGateway, http.StatusServiceUnavailable: // a proxy reports a refused connection with the last two
+		return true
+	}
+	redirected := status/100 == 3 // redirects are not followed
+	return redirected || errors.As(err, new(connectionError))
+}
+
+func (r *subscriptionRecord) declaredButUnconfirmed() bool {
+	return r.Declared && r.isHTTP() && !r.delivers()
+}
+
+// confirmationID identifies the failure that noteConfirmation records. A successful request does not end it.
+func (s *subscription) confirmationID() string { return s.queue + "\x00confirmation" }
+
+// noteConfirmation records whether a declared webhook misses its messages, because it has not confirmed.
+func (s *service) noteConfirmation(sub *subscription) {
+	if !sub.declaredButUnconfirmed() {
+		s.broker.Failures().Clear(failures.Webhook, sub.confirmationID())
+		return
+	}
+	s.broker.Failures().Fail(failures.Webhook, sub.confirmationID(), func() failures.Failure {
+		return failures.Failure{
+			Subject: webhookName(sub),
+			Cause:   "gets no messages, because its endpoint has not confirmed the subscription",
+			Detail:  sub.loggedEndpoint(),
+			Remedy: "let the endpoint visit the SubscribeURL, which 'broker reload' sends again, " +
+				"or remove the subscription from " + sectionTopics,
+			Queues: []string{sub.queue},
+			Check:  func(time.Duration) failures.State { return failures.Ongoing },
 		}
 	})
 }
@@ -78,9 +121,10 @@ func webhookName(sub *subscription) string {
 	return fmt.Sprintf("the webhook %s of SNS topic %q", sub.publicID(), sub.Topic)
 }
 
-// stateOf tells whether an outbox whose latest request has failed is still failing.
-func (r *outboxRunner) stateOf(o *outbox, kept bool) failures.State {
-	sub := o.subscription.Load()
+// stateOf tells whether a webhook whose latest request has failed is still failing. One that is dead needs no further
+// message to show that.
+func (r *outboxRunner) stateOf(failed *subscription, kept, dead bool) failures.State {
+	sub := failed.outbox.subscription.Load()
 	if r.pauseReason(sub) != "" || sub.State == stateDeleted {
 		return failures.Ended
 	}
@@ -90,6 +134,10 @@ func (r *outboxRunner) stateOf(o *outbox, kept bool) failures.State {
 	}
 	if stats, err := r.broker.Stats(context.Background(), sub.queue); err == nil && kept && stats.Messages > 0 {
 		return failures.Ongoing
+	}
+	if dead {
+		unchanged := sub == failed
+		return failures.OngoingIf(unchanged)
 	}
 	return failures.Unknown
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )
@@ -399,6 +400,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		sub.topic.subscriptions = slices.Insert(sub.topic.subscriptions, i, sub)
 	}
 	if sub.isHTTP() {
+		s.noteConfirmation(sub)
 		s.outboxes.start(sub.outbox)
 	}
 	return nil
@@ -421,6 +423,7 @@ func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *s
 
 func (s *service) forgetSubscription(sub *subscription) {
 	sub.active.Close()
+	s.broker.Failures().Clear(failures.Webhook, sub.confirmationID())
 	if sub.outbox != nil && sub.outbox.stop != nil {
 		sub.outbox.stop()
 	}

@@ -42,11 +42,27 @@ func (t *trigger) stateAfter(client *core.Client, last result, quiet time.Durati
 	case t.removed.Load(), err != nil, q.Config.Paused():
 		return failures.Ended
 	case last == failure:
-		return failures.Unknown // the queue's settings decide whether there is another attempt
+		return t.stateAfterFailure(client)
+	case t.streak.runsLongJob():
+		return failures.Ended
 	case t.health.untilRetry() > 0:
 		return failures.Ongoing
 	}
 	return failures.WhileRetried(quiet) // the probes continue while there are messages
+}
+
+// stateAfterFailure is stateAfter for a failed request. The queue's settings decide whether there is another attempt.
+func (t *trigger) stateAfterFailure(client *core.Client) failures.State {
+	stats, err := client.Stats(context.Background(), t.Queue)
+	switch {
+	case err != nil:
+		return failures.Unknown
+	case stats.Backoff > 0:
+		return failures.Ongoing
+	case stats.Messages == stats.Delayed && t.streak.oneMessageFails():
+		return failures.Ended // that message has left the queue
+	}
+	return failures.Unknown
 }
 
 // noteReceiveFailure records that the trigger cannot get the messages of its queue.

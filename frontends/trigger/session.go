@@ -299,7 +299,9 @@ func (s *session) deliver(b *batch) outcome {
 		f = lambdaFormat{queue: s.Queue, fifo: b.fifo, aws: s.plugin.aws, client: s.client}
 	}
 	began := time.Now()
+	s.streak.begin(b)
 	o := s.worker.call(s.ctx, f, b, s.account, func() { s.charge(b, requestBytes) })
+	s.streak.end(b, o.result)
 	s.record(o, b.probe, time.Since(began))
 	s.noteOutcome(o)
 	return o

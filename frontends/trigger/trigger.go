@@ -25,6 +25,7 @@ type trigger struct {
 	worker *worker
 	limit  *limiter
 	health health
+	streak streak
 	stop   context.CancelFunc // ends the receives; used only by Plugin.Run
 
 	id      string      // identifies the trigger's failures; a queue can have several triggers

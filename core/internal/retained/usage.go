@@ -286,6 +286,18 @@ func (u *usage) check(old, next charge) error {
 	return u.stored.Admit(payer, topicBytes)
 }
 
+// ExceedsShare reports whether the user's share of the store or of memory has no room for another retained message of the
+// given size. It counts no refusal.
+func (s *Store) ExceedsShare(user string, size int64) bool {
+	u := &s.usage
+	if !u.limited(user) {
+		return false
+	}
+	payer := budget.Payer{User: user}
+	wanted := u.ledger.Used(user, quota.RetainedBytes) + size + messageOverhead
+	return u.space.Check(payer, wanted) != nil || u.stored.Room(payer) < topicBytes
+}
+
 // putPublisher stores the name of the user who published a retained message, so that a later count can charge it. It
 // stores nothing for an anonymous client that has no quota, which saves a write on brokers without authentication.
 func (s *Store) putPublisher(batch *commit.Batch, u *Update) {
