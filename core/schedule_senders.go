@@ -40,6 +40,7 @@ func (e *Engine) replaceSender(queue string, old *Peeked, replace func(access.Us
 	m.Internal = true
 	tx := e.broker.Begin()
 	tx.sends++
+	tx.alreadyStored = true
 	successor := txOp{queue: queue, msg: m, schedule: &scheduleOp{due: int64(old.Place.N), replaces: true}}
 	deletion := Settlement{Receipt: old.Receipt, Action: SettleDelete}
 	err := tx.add(successor, 1)

@@ -237,7 +237,7 @@ func (n *Node) syncFiles() {
 		ctx, cancel := context.WithTimeout(n.ctx, syncFilesTimeout)
 		defer cancel()
 		_ = n.definitions.Sync(ctx) // the next reload or start tries again
-		n.admitReusedNames(ctx)
+		n.definitions.RetireFormerHolders(ctx)
 	}
 }
 

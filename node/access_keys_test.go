@@ -7,8 +7,11 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/testing/tier"
+	internal "github.com/leasemq/broker/node"
 )
 
 func userKeyOp(id, user string) definitions.Op {
@@ -112,6 +115,28 @@ func TestAUserExistsWhileItHasAKeyEvenAnUnreadableOne(t *testing.T) {
 	applyOps(t, n, removeKeyOp("k1"))
 	callWithKey(t, n, 200, "sender", publishEvent)
 	wantDepths(t, n, "billing=1")
+
+	applyOps(t, n, userKeyOp("k1", "ann")) // the broker cannot tell this secret from the one that it could not read
+	callWithKey(t, n, 200, "sender", publishEvent)
+	wantDepths(t, n, "billing=2")
+}
+
+func TestReusedNameIsAdmittedOnceItsFormerWorkCanBeStopped(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	n := run(t)
+	applyOps(t, n, userOp(t, "ann", "p"), userOp(t, "other", ""))
+	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/topic/t\nAMQ_SCHEDULED_DELAY:600000\nreceipt:r\n\n\x00", "RECEIPT").Close()
+	applyOps(t, n, definitions.Remove(definitions.KindUser, "ann"))
+
+	(*internal.Node)(n).SetLogFull(core.ErrDiskFull)
+	applyOps(t, n, userOp(t, "ann", "new"))
+	applyOps(t, n, definitions.Remove(definitions.KindUser, "other")) // another change does not fail
+	if login(t, n.Addr("stomp"), "ann", "new") == "" {
+		t.Error("the new user was admitted while the former one's message was still due")
+	}
+	(*internal.Node)(n).SetLogFull(nil)
+	eventually(t, "the new user is admitted", func() bool { return login(t, n.Addr("stomp"), "ann", "new") == "" })
 }
 
 func TestSubscriptionsStopWithTheLastKeyOfTheirUser(t *testing.T) {

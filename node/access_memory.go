@@ -2,9 +2,13 @@ package node
 
 import (
 	"context"
+	"fmt"
+	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // This file connects the node to what its store remembers about earlier access: the former holders of names, and the logins
@@ -21,13 +25,29 @@ func (n *Node) retireFormerHolders(ctx context.Context, users []string) error {
 		n.log.Warn("a removed name has returned with another secret; what its former user set up stays stopped",
 			"user", user, "hint", "if it is the same user, run 'broker user adopt'")
 	}
+	if err != nil {
+		engine.Failures().Fail(failures.Configuration, "reused names", func() failures.Failure {
+			return failures.Failure{
+				Problem: failures.Problem{
+					Subject: "a user with a reused name",
+					Cause:   "cannot log in, because the work of the name's former user cannot be stopped",
+					Detail:  fmt.Sprintf("%.200q: %v", users[0], err),
+					Remedy:  "remove that cause, such as a full disk; the broker keeps trying",
+				},
+				Check: func(time.Duration) failures.State { return failures.OngoingIf(n.definitions.CountReused() > 0) },
+			}
+		})
+	}
 	return err
 }
 
-// admitReusedNames lets the new holders of names log in, after the node's files have changed.
-func (n *Node) admitReusedNames(ctx context.Context) {
-	if err := n.definitions.RetireFormerHolders(ctx); err != nil {
-		n.log.Error("cannot admit a user", "error", err)
+// retireInterval is how long a new user stays locked out after the cause of a failed retirement has gone.
+const retireInterval = 5 * time.Second
+
+// retryRetirements admits the reused names that a failure has left blocked, until ctx is canceled.
+func (n *Node) retryRetirements(ctx context.Context) {
+	for wait.Tick(ctx.Done(), retireInterval) {
+		n.definitions.RetireFormerHolders(ctx)
 	}
 }
 

@@ -310,7 +310,7 @@ func TestInvalidDefinitionsAreRefused(t *testing.T) {
 		"use a user name":         definitions.Put(definitions.KindRole, "jwt:*", definitions.Role{Role: "admin"}),
 		"queues: use a positive":  definitions.Put(definitions.KindQuota, "*", definitions.Quota{Queues: new(int64(-1))}),
 		"cannot be nested":        definitions.Put(definitions.KindPermission, "group:g", definitions.Permission{Members: []string{"g"}}),
-		"must be one line":        rulesOp("user:ann", "queue read a\nuser *\nqueue all *"),
+		"has a line feed":         rulesOp("user:ann", "queue read a\nuser *\nqueue all *"),
 		"must start with queue":   rulesOp("user:ann", "user *", "queue all *"),
 		"apply to all clients":    rulesOp("user:ann", "pattern all #"),
 		"use user:NAME":           rulesOp("user:", "queue all *"),

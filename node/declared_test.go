@@ -308,7 +308,8 @@ func TestUndeclaredWebhookGetsItsBacklogButNothingNew(t *testing.T) {
 	awaitAdmin(t, n, snsTopics, 200, `"delivered":2`)
 	mu.Lock()
 	defer mu.Unlock()
-	if slices.Sort(received); !slices.Equal(received, []string{"before", "declared-again"}) {
+	slices.Sort(received)
+	if !slices.Equal(received, []string{"before", "declared-again"}) {
 		t.Errorf("the endpoint received %q", received)
 	}
 }

@@ -101,7 +101,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	if engine.Shard() != core.HomeShard {
 		t.resumeDiscards()
 	}
-	n.admitReusedNames(ctx)
+	n.definitions.RetireFormerHolders(ctx)
 	n.warnOfOmittedChecks()
 	t.preparePlugins(ctx)
 	return t, nil
@@ -155,6 +155,7 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) error 
 	}
 
 	t.others.Go(t.reviewDeclarations)
+	t.others.Go(n.retryRetirements)
 	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {
 		if err := t.startFrontend(p, frontend, relayed); err != nil {
 			return err

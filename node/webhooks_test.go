@@ -174,3 +174,29 @@ func TestWebhookWithoutAnOwnerPausesWhenAnonymousClientsLoseAccess(t *testing.T)
 		})
 	}
 }
+
+func TestExportKeepsTheWebhookOfADisabledOperatorPaused(t *testing.T) {
+	n := run(t, broker.Set("sns.allowed_endpoints", "127.0.0.1"), broker.Set("sns.topics", "[{name: news}]"))
+	applyOps(t, n, userOp(t, "ann", "p"), definitions.Put(definitions.KindRole, "ann", definitions.Role{Role: "admin"}),
+		userOp(t, "eve", "p"), definitions.Put(definitions.KindRole, "eve", definitions.Role{Role: "operator"}))
+	endpoint := httptest.NewServer(http.NotFoundHandler())
+	defer endpoint.Close()
+	res, err := http.Post("http://eve:p@"+n.Addr("admin")+snsTopics+"/news/subscriptions", "application/json",
+		strings.NewReader(`{"url": "`+endpoint.URL+`"}`))
+	noError(t, err)
+	noError(t, res.Body.Close())
+	marked := func() bool {
+		status, export := get(t, "http://ann:p@"+n.Addr("admin")+"/api/v1/definitions")
+		if status != http.StatusOK || !strings.Contains(export, endpoint.URL) {
+			t.Fatalf("the export is %d %s, want one with the webhook", status, export)
+		}
+		return strings.Contains(export, "removed_operator")
+	}
+	if marked() {
+		t.Error("the export marks a webhook that runs")
+	}
+	applyOps(t, n, disableOp("eve"))
+	if !marked() {
+		t.Error("an import of the export would resume the webhook")
+	}
+}

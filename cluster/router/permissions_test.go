@@ -138,6 +138,7 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"Account":            func() bool { return !c.Account().Limited(quota.Connections) },
 		"Connection":         func() bool { return c.Connection() != nil },
 		"Disabled":           func() bool { return !c.Disabled() },
+		"Failures":           func() bool { return c.Failures() != nil },
 		"HasShare":           func() bool { return c.HasShare() },
 		"IsBridge":           func() bool { return !c.IsBridge() },
 		"Principal":          func() bool { return c.Principal().Name == "ann" },

@@ -30,7 +30,7 @@ var rawReaders = []string{
 	"cmd/cli/internal/demo/setup.go demoPorts",
 	"node/addressbook.go read",
 	"node/admission.go openDir",
-	"node/declared.go openVersion",
+	"node/declared_version.go open",
 	"node/resources.go residentBytes",
 	"e2e/bench/report.go updateDocumentation",
 	"e2e/bench/report.go replaceSection",

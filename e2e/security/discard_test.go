@@ -69,7 +69,8 @@ func TestSubscriberQueuesBlockTopicsOnlyByChoice(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, driver{})
 	f.node = harness.StartNode(t, "--memory", "--config", f.write("limits.yaml", `
-policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_messages: 1, max_size: 1MiB}]`))
+policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_messages: 1, max_size: 1MiB},
+  {match: "Consumer.lossy.>", overflow: drop-oldest}]`))
 	c := harness.DialSTOMP(t, f.node.STOMP)
 	overfill := func(topic string, headers ...string) error {
 		c.Must(t, "SUBSCRIBE", "", append(headers, "id", "1")...)
@@ -79,7 +80,8 @@ policies: [{match: "Consumer.strict.>", overflow: reject}, {match: ">", max_mess
 	}
 	must(t, overfill("/topic/a", "destination", "/topic/a", "x-queue-name", "named", "durable", "true"))
 	must(t, overfill("/topic/VirtualTopic.b", "destination", "/queue/Consumer.A.VirtualTopic.b"))
-	f.awaitDiscarded("overflow", 2)
+	must(t, overfill("/topic/VirtualTopic.d", "destination", "/queue/Consumer.lossy.VirtualTopic.d"))
+	f.awaitDiscarded("overflow", 1) // only the queue for which someone has chosen that
 	f.wantError(overfill("/topic/VirtualTopic.c", "destination", "/queue/Consumer.strict.VirtualTopic.c"), "Queue is full")
 }
 

@@ -89,6 +89,16 @@ func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subsc
 	return parseSubscription(aws, r)
 }
 
+// exportedWithPause is like subscription.exported, but also keeps an import from resuming the webhook of an operator who has
+// lost access in another way than by a removal.
+func (s *service) exportedWithPause(sub *subscription) exportedSubscription {
+	e := sub.exported()
+	if operator := sub.webhook().Operator; operator != nil && !operator.Retired() && s.pauseReason(sub) != "" {
+		e.RemovedOperator = new(operator.Retire())
+	}
+	return e
+}
+
 // Export implements [plugins.Exporter]. Each object is a topic with its subscriptions.
 func (p *Plugin) Export(ctx context.Context) (objects [][]byte, err error) {
 	s, err := p.awaitService(ctx)
@@ -108,7 +118,7 @@ func (p *Plugin) Export(ctx context.Context) (objects [][]byte, err error) {
 		}
 		for _, sub := range t.subscriptions {
 			if !sub.ended() {
-				e.Subscriptions = append(e.Subscriptions, sub.exported())
+				e.Subscriptions = append(e.Subscriptions, s.exportedWithPause(sub))
 			}
 		}
 		object, err := json.Marshal(e, json.Deterministic(true))

@@ -32,12 +32,10 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 		}
 		return s.releaseLeftovers(result.Changed)
 	})
-	if err == nil {
-		err = s.RetireFormerHolders(ctx)
-	}
 	if err != nil {
 		return Result{}, err
 	}
+	s.RetireFormerHolders(ctx)
 	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx)
 	return result, nil
 }

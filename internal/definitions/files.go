@@ -222,12 +222,10 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 		}
 		return err
 	})
-	if err == nil {
-		err = s.RetireFormerHolders(ctx)
-	}
 	if err != nil {
 		return Result{}, err
 	}
+	s.RetireFormerHolders(ctx)
 	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx)
 	return result, nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -29,6 +28,9 @@ func fingerprints(user string, credentials []Entry) (all []string) {
 		secret := Decode[User](e).Hash
 		if e.Kind == KindAccessKey {
 			secret = Decode[AccessKey](e).Secret
+		}
+		if secret == "" {
+			continue // a key that cannot be decrypted identifies nobody
 		}
 		sum := sha256.Sum256([]byte(user + "\x00" + secret))
 		all = append(all, hex.EncodeToString(sum[:8]))
@@ -228,10 +230,10 @@ func (s *Store) holderRecords(holders map[string]holder) (batch []*record) {
 }
 
 // RetireFormerHolders passes the reused names to Options.Retire, and then gives them to their new holders. Every write calls
-// it. The writer must also call it once its engine runs.
-func (s *Store) RetireFormerHolders(ctx context.Context) error {
+// it. The writer must also call it once its engine runs, and from time to time, because a failure leaves the names blocked.
+func (s *Store) RetireFormerHolders(ctx context.Context) {
 	if len(s.holders.reusedNames()) == 0 || !s.isWriter() {
-		return nil
+		return
 	}
 	ctx = context.WithoutCancel(ctx) // the new holders cannot log in until this has succeeded
 	s.retiring.Lock()
@@ -245,10 +247,8 @@ func (s *Store) RetireFormerHolders(ctx context.Context) error {
 		err = s.asWriter(ctx, func() error { return s.publish(s.holderRecords(s.newHolders(users)), false) })
 	}
 	if err != nil {
-		return fmt.Errorf("the reused names %s stay blocked until the next change of definitions or restart, "+
-			"because the subscriptions of their former users could not be stopped: %w", quoteNames(users), err)
+		s.opts.Logger.Error("cannot stop the work of a name's former user; retrying", "users", quoteNames(users), "error", err)
 	}
-	return nil
 }
 
 // newHolders returns the holders of names whose former holders are retired.

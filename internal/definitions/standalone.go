@@ -66,8 +66,10 @@ func (s *Store) followFiles() error {
 	if err := s.removeShadowed(); err != nil {
 		return err
 	}
-	if err := s.publish(s.holderRecords(s.currentHolders()), false); err != nil {
-		return err
+	if s.terms.Load() > 0 { // until then, the stored holders are unknown
+		if err := s.publish(s.holderRecords(s.currentHolders()), false); err != nil {
+			return err
+		}
 	}
 	if err := s.rememberExternal(); err != nil {
 		return err
