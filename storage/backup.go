@@ -33,13 +33,18 @@ func (d *DB) Backup(ctx context.Context, dir string, prune PruneFunc) error {
 		case <-ctx.Done():
 		}
 	}()
-	// The first attempt leaves half of the room for sends. The second leaves only what consumers need.
+	// The first attempt leaves half of the room for sends. The second leaves just enough that they are not refused, or,
+	// if they already are, only what consumers need.
 	usage, _ := d.opts.FS.GetDiskUsage(d.opts.Dir) // if it is unknown, so is any shortage
 	watermark := d.watch.watermark(usage.TotalBytes)
+	floor := watermark
+	if d.watch.isFull() {
+		floor /= compactionDiskShare
+	}
 	err := d.tryBackup(ctx, dir, prune, (usage.AvailBytes+watermark)/2)
 	if shortage, ok := errors.AsType[*rewriteShortage](err); ok {
 		d.compactForBackup(ctx, shortage.tables)
-		err = d.tryBackup(ctx, dir, prune, watermark/compactionDiskShare)
+		err = d.tryBackup(ctx, dir, prune, floor)
 	}
 	if errmatch.NoSpace(err) && !errors.Is(err, change.ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", change.ErrDiskFull, err)
@@ -113,11 +118,11 @@ func (d *DB) pruneAndFlush(ctx context.Context, prune PruneFunc) error {
 		return err
 	}
 	if d.opts.Replicated {
-		if err := d.MakeStandalone(); err != nil {
+		if err := d.unlessFailed(d.MakeStandalone); err != nil {
 			return err
 		}
 	}
-	return d.flushNow(ctx)
+	return d.unlessFailed(func() error { return d.flushNow(ctx) })
 }
 
 // rewriteShortage means that the disk has no room to rewrite a backup's tables.
@@ -134,15 +139,12 @@ func (e *rewriteShortage) Error() string {
 
 func (*rewriteShortage) Unwrap() error { return change.ErrDiskFull }
 
-// checkRewriteRoom returns a *rewriteShortage if the tables' replacements would leave less than keepFree bytes on the disk.
-func (d *DB) checkRewriteRoom(tables []staleTable, keepFree uint64) error {
-	var size uint64
-	for _, t := range tables {
-		size += t.liveBytes
-	}
+// checkRewriteRoom returns a *rewriteShortage if size more bytes would leave less than keepFree bytes on the disk. The
+// tables' replacements have taken written bytes so far.
+func (d *DB) checkRewriteRoom(tables []staleTable, written, size, keepFree uint64) error {
 	need := keepFree + size
 	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
-	negligible := 2*size <= reserveSlack // checkCheckpointRoom has required that much
+	negligible := 2*(written+size) <= reserveSlack // checkCheckpointRoom has required that much
 	if err != nil || negligible || usage.AvailBytes >= need {
 		return nil
 	}
@@ -165,8 +167,12 @@ func (d *DB) compactForBackup(ctx context.Context, tables []staleTable) {
 		if cmp.Or(beforeErr, err) != nil || now.AvailBytes < before.AvailBytes/2 || !d.awaitRotation(ctx) {
 			return
 		}
+		end := append(t.deleted.last, 0)
+		if size, err := d.pebble.EstimateDiskUsage(t.deleted.first, end); err != nil || size > now.AvailBytes/2 {
+			continue // the span can cover most of the store, and a compaction that has started cannot be stopped
+		}
 		step, cancel := context.WithTimeout(ctx, backupCompactionWait)
-		err = d.pebble.Compact(step, t.deleted.first, append(t.deleted.last, 0), false)
+		err = d.pebble.Compact(step, t.deleted.first, end, false)
 		cancel()
 		d.awaitTableDeletions(ctx)
 		if err != nil {

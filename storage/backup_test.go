@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -53,6 +54,13 @@ func churn(t *testing.T, d *DB, random *rand.Rand) (kept []change.Ref) {
 		}
 		counts := change.Edit{Kind: change.EditPutQueueState, Ref: ref(r.QID, 0), Value: body(seq)}
 		mustCommit(t, d, put(r, value), counts)
+		if seq%10 == 0 {
+			recreated := change.Edit{Kind: change.EditPutRecord, Key: fmt.Append(nil, "again", random.N(20)), Value: body(seq)}
+			if random.N(2) == 0 {
+				recreated = change.Edit{Kind: change.EditDropRecord, Key: recreated.Key}
+			}
+			mustCommit(t, d, recreated)
+		}
 		switch random.N(150) {
 		case 0:
 			mustCommit(t, d, append(doomed, record(secret))...)
@@ -65,6 +73,62 @@ func churn(t *testing.T, d *DB, random *rand.Rand) (kept []change.Ref) {
 	}
 	mustCommit(t, d, append(doomed, record([]byte("done")), change.Edit{Kind: change.EditReapQueue, Ref: ref(purged, 0)})...)
 	return kept
+}
+
+// wantSalvageFinds checks that a salvage of dir recovers exactly the given contents.
+func wantSalvageFinds(t *testing.T, fs vfs.FS, dir string, want map[string]string) {
+	t.Helper()
+	onDisk := filepath.Join(t.TempDir(), "store")
+	_, err := vfs.Clone(fs, vfs.Default, dir, onDisk)
+	must(t, err)
+	s := &Salvage{DB: openForTest(t, Options{FS: vfs.NewMem(), Sync: SyncNever})}
+	must(t, s.Read(t.Context(), onDisk))
+	must(t, s.Finish())
+	got := liveContents(t, s.DB)
+	for key, value := range want {
+		if key[0] != spaceMetadata && got[key] != value {
+			t.Errorf("a salvage of %s has %.40q for the key %q, want %.40q", dir, got[key], key, value)
+		}
+	}
+	if len(got) != len(want) || s.Damage != nil {
+		t.Errorf("a salvage of %s has %d keys and the damage %q, want %d keys", dir, len(got), s.Damage, len(want))
+	}
+}
+
+// The older table holds nothing secret, and the newer one is rewritten.
+func TestSalvageOfABackupPrefersRewrittenEntries(t *testing.T) {
+	counts := func(value string) change.Edit {
+		return change.Edit{Kind: change.EditPutQueueState, Ref: ref(1, 0), Value: []byte(value)}
+	}
+	for name, edits := range map[string]struct{ older, newer change.Edit }{
+		"overwritten count": {counts("old"), counts("new")},
+		"recreated record": {
+			change.Edit{Kind: change.EditDropRecord, Key: []byte("user")},
+			change.Edit{Kind: change.EditPutRecord, Key: []byte("user"), Value: []byte("new")},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := onMem()
+			d := openForTest(t, o)
+			defer d.pebble.NewSnapshot().Close() // keeps compactions from resetting sequence numbers
+			mustCommit(t, d, edits.older)
+			must(t, d.pebble.Flush())
+			mustCommit(t, d, edits.newer, put(ref(1, 1), body(1)))
+			must(t, d.Backup(t.Context(), "backup", dropFirstMessages(1)))
+			mustCommit(t, d, drop(ref(1, 1)))
+			wantSalvageFinds(t, o.FS, "backup", liveContents(t, d))
+		})
+	}
+}
+
+// dropFirstMessages returns a PruneFunc that deletes message 1 from each of the first queues.
+func dropFirstMessages(queues change.QID) PruneFunc {
+	return func(_ change.Store, write func(change.Edit) error) (err error) {
+		for q := range queues {
+			err = errors.Join(err, write(drop(ref(q+1, 1))))
+		}
+		return err
+	}
 }
 
 func TestBackupHasTheLiveDataAndNothingElse(t *testing.T) {
@@ -81,6 +145,7 @@ func TestBackupHasTheLiveDataAndNothingElse(t *testing.T) {
 			if !maps.Equal(liveContents(t, d), want) {
 				t.Error("the backup has changed the store")
 			}
+			wantSalvageFinds(t, o.FS, "backup", want)
 
 			o.Dir = "backup"
 			restored, boot := mustOpen(t, o)
@@ -93,6 +158,7 @@ func TestBackupHasTheLiveDataAndNothingElse(t *testing.T) {
 				mustCommit(t, restored, drop(r))
 			}
 			must(t, restored.Backup(t.Context(), "second", pruneNothing))
+			wantSalvageFinds(t, o.FS, "second", liveContents(t, restored))
 			must(t, restored.pebble.Compact(t.Context(), []byte{0}, []byte{0xff}, false))
 			for q := range change.QID(4) {
 				if left := seqs(t, restored, q+1); len(left) > 0 {
@@ -148,7 +214,7 @@ func TestBackupRewritesOnlyTablesWithDeletedData(t *testing.T) {
 // Every table has a deleted message, and the disk has room to rewrite only a few.
 func TestBackupOnANearlyFullDisk(t *testing.T) {
 	const tables, messages = 16, 32
-	onFullDisk := func(test func(*testing.T, *DB, vfs.FS)) func(*testing.T) {
+	onFullDisk := func(test func(*testing.T, *DB, *smallDisk)) func(*testing.T) {
 		return func(t *testing.T) {
 			disk := newSmallDisk(t, vfs.NewMem(), 256<<20)
 			d := openForTest(t, Options{FS: disk})
@@ -161,7 +227,7 @@ func TestBackupOnANearlyFullDisk(t *testing.T) {
 			test(t, d, disk)
 		}
 	}
-	t.Run("compacts the store", onFullDisk(func(t *testing.T, d *DB, fs vfs.FS) {
+	t.Run("compacts the store", onFullDisk(func(t *testing.T, d *DB, fs *smallDisk) {
 		for q := range change.QID(tables) {
 			// Give each deletion a narrow table. The store is so small that a wide one would be compacted with all of it.
 			must(t, d.pebble.SingleDelete(appendMessageKey(nil, ref(q+1, 1)), nil))
@@ -175,13 +241,19 @@ func TestBackupOnANearlyFullDisk(t *testing.T) {
 			t.Errorf("a queue has %d messages in the backup, want %d", len(got), messages)
 		}
 	}))
-	t.Run("fails rather than fill the disk", onFullDisk(func(t *testing.T, d *DB, fs vfs.FS) {
-		err := d.Backup(t.Context(), "backup", func(_ change.Store, write func(change.Edit) error) (err error) {
-			for q := range change.QID(tables) {
-				err = errors.Join(err, write(drop(ref(q+1, 1))))
-			}
-			return err
-		})
+	t.Run("compacts no span that is too large", onFullDisk(func(t *testing.T, d *DB, _ *smallDisk) {
+		before, err := liveTables(d.pebble)
+		must(t, err)
+		must(t, d.pebble.SingleDelete(appendMessageKey(nil, ref(tables/2, 1)), nil))
+		d.compactForBackup(t.Context(), []staleTable{{deleted: wholeSpan(spaceMessage, 1, tables), liveBytes: 1}})
+		after, err := liveTables(d.pebble)
+		must(t, err)
+		if gone := slices.DeleteFunc(before, func(name string) bool { return slices.Contains(after, name) }); len(gone) > 0 {
+			t.Errorf("%v were compacted", gone)
+		}
+	}))
+	t.Run("fails rather than fill the disk", onFullDisk(func(t *testing.T, d *DB, fs *smallDisk) {
+		err := d.Backup(t.Context(), "backup", dropFirstMessages(tables))
 		if !errors.Is(err, change.ErrDiskFull) || !strings.Contains(err.Error(), "try again") {
 			t.Errorf("got %v, want ErrDiskFull with advice", err)
 		}
@@ -190,6 +262,50 @@ func TestBackupOnANearlyFullDisk(t *testing.T) {
 		}
 		mustCommit(t, d, drop(ref(1, 1)))
 	}))
+}
+
+func TestBackupLeavesRoomForSends(t *testing.T) {
+	const tables, watermark = 8, 32 << 20
+	disk := newSmallDisk(t, vfs.NewMem(), 256<<20)
+	d := openForTest(t, Options{FS: disk, MinFreeBytes: watermark, MinFreeFraction: 0.5})
+	for q := range change.QID(tables) {
+		putTable(t, d, q+1, 32) // 2 MiB
+	}
+	must(t, d.pebble.Compact(t.Context(), []byte{0}, []byte{0xff}, false))
+	d.awaitTableDeletions(t.Context())
+	disk.total.Add(watermark + 10<<20 - int64(disk.free()))
+	if err := d.Backup(t.Context(), "backup", dropFirstMessages(tables)); !errors.Is(err, change.ErrDiskFull) {
+		t.Errorf("got %v with %d MiB free, want ErrDiskFull", err, disk.free()>>20)
+	}
+}
+
+func TestBackupChecksTheRoomForEachTable(t *testing.T) {
+	disk := newSmallDisk(t, vfs.NewMem(), 256<<20)
+	d := openForTest(t, Options{FS: disk})
+	putTable(t, d, 1, 1)
+	levels, err := d.pebble.SSTables()
+	must(t, err)
+	underestimated := staleTable{SSTableInfo: slices.Concat(levels...)[0], liveBytes: 1, maxBytes: 16 << 20}
+	err = d.ingestReplacements(t.Context(), []staleTable{underestimated}, disk.free()-8<<20)
+	if !errors.Is(err, change.ErrDiskFull) {
+		t.Errorf("got %v, want ErrDiskFull", err)
+	}
+}
+
+func TestBackupFailsIfTheDiskFillsUp(t *testing.T) {
+	for _, size := range []int{1, 1 << 20} { // the WAL has room for the smaller record, so only the flush fails
+		disk := newSmallDisk(t, vfs.NewMem(), 256<<20)
+		d := openForTest(t, Options{FS: disk})
+		err := d.Backup(t.Context(), "backup", func(_ change.Store, write func(change.Edit) error) error {
+			disk.fill()
+			return write(change.Edit{Kind: change.EditPutRecord, Key: []byte("task"), Value: make([]byte, size)})
+		})
+		disk.total.Add(256 << 20)
+		if _, statErr := disk.Stat("backup"); !errors.Is(err, change.ErrDiskFull) || statErr == nil {
+			t.Errorf("the backup returned %v, and its directory %v; want ErrDiskFull and no directory", err, statErr)
+		}
+		mustCommit(t, d, drop(ref(1, 1)))
+	}
 }
 
 func TestCommitsContinueWhileABackupIsCleaned(t *testing.T) {

@@ -180,7 +180,7 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	d.damage.found = make(chan struct{})
 	d.damage.compactionBlocked = make(chan struct{})
 	d.guard = &guardFS{
-		FS: o.FS, dir: o.Dir, shared: o.SharedDir, log: o.Logger,
+		FS: o.FS, dir: o.Dir, shared: o.SharedDir, frozen: o.frozen, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
 		closed: make(chan struct{}), flushDone: make(chan struct{}, 1), blocked: make(chan struct{}),
 	}

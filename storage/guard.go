@@ -24,6 +24,7 @@ type guardFS struct {
 	vfs.FS
 	dir    string
 	shared *dirlock.Dir // Options.SharedDir
+	frozen bool         // Options.frozen
 	log    *slog.Logger
 	fail   func(error) // marks the database failed; never blocks
 	// onExhausted notifies the goroutine that monitors the disk (see watcher) when disk space or file descriptors run
@@ -104,7 +105,7 @@ var errSpaceReserved = fmt.Errorf("remaining space is reserved for the WAL and f
 
 // retry reports whether a failed operation should be retried, sleeping first if so.
 func (g *guardFS) retry(kind fileKind, name string, err error) bool {
-	if !kind.critical() || !isExhausted(err) || !g.armed.Load() {
+	if !kind.critical() || !isExhausted(err) || !g.armed.Load() || g.frozen {
 		return false
 	}
 	if g.waits.Add(1)%100 == 1 {

@@ -21,6 +21,10 @@ import (
 // The live entries of each stale table are ingested as a new table, and then the stale ones are removed. Their deletion
 // markers are lost, which is safe because every table with an entry that a marker hides is stale too. No key is set more
 // often than before, as SINGLEDEL requires.
+//
+// A salvage ranks a key's versions by their sequence numbers in the files, and those of an ingested table are 0. Nothing
+// older may therefore contradict an ingested entry. A table is also stale if it deletes a key that was set again, and the
+// counts whose old values may stay are written once more through the WAL.
 
 // rewriteName is the name of a file while it is written.
 const rewriteName = "rewrite.tmp"
@@ -31,6 +35,7 @@ type staleTable struct {
 	level     int
 	deleted   keySpan // covers that data
 	liveBytes uint64  // estimated size of the table without it; 0 if nothing else is left
+	maxBytes  uint64  // the size that it may reach, because deleted data can compress far better than the rest
 }
 
 func tablePath(fs vfs.FS, dir string, t *pebble.SSTableInfo) string {
@@ -56,21 +61,36 @@ func (d *DB) rewriteStaleTables(ctx context.Context, keepFree uint64) ([]staleTa
 			}
 		}
 	}
-	if err := d.checkRewriteRoom(stale, keepFree); err != nil {
-		return nil, err
+	return stale, d.ingestReplacements(ctx, stale, keepFree)
+}
+
+// ingestReplacements adds a table for the live entries of each stale one, as long as keepFree bytes remain on the disk.
+func (d *DB) ingestReplacements(ctx context.Context, stale []staleTable, keepFree uint64) error {
+	var estimate, written uint64
+	for _, t := range stale {
+		estimate += t.liveBytes
 	}
+	if err := d.checkRewriteRoom(stale, written, estimate, keepFree); err != nil {
+		return err
+	}
+	counts := d.pebble.NewBatch()
 	for _, t := range stale {
 		if t.liveBytes == 0 {
 			continue
 		}
-		if err := d.ingestLiveEntries(ctx, &t.SSTableInfo); err != nil {
-			return nil, err
+		err := d.checkRewriteRoom(stale, written, t.maxBytes, keepFree)
+		if err == nil {
+			err = d.ingestLiveEntries(ctx, &t.SSTableInfo, counts)
 		}
+		if err != nil {
+			return errors.Join(err, counts.Close())
+		}
+		written += t.maxBytes
 	}
-	return stale, nil
+	return d.applyRaw(counts)
 }
 
-// measureTable sets t.deleted and t.liveBytes.
+// measureTable sets t.deleted, t.liveBytes and t.maxBytes.
 func (d *DB) measureTable(ctx context.Context, t *staleTable) error {
 	var all, kept float64
 	err := d.walkTable(ctx, &t.SSTableInfo, func(key, value []byte, state entryState) error {
@@ -88,6 +108,7 @@ func (d *DB) measureTable(ctx context.Context, t *staleTable) error {
 	})
 	if kept > 0 {
 		t.liveBytes = uint64(kept/all*float64(t.Size)) + 1
+		t.maxBytes = min(t.Size, uint64(kept))
 	}
 	return err
 }
@@ -113,7 +134,8 @@ const (
 	entryDeleted
 )
 
-// walkTable visits every value and SINGLEDEL in a table's file, in key order. The slices are valid only during the call.
+// walkTable visits every value and SINGLEDEL in a table's file, and every DEL whose key was set again, in key order. The
+// slices are valid only during the call.
 func (d *DB) walkTable(
 	ctx context.Context, t *pebble.SSTableInfo, visit func(key, value []byte, state entryState) error,
 ) (err error) {
@@ -154,7 +176,13 @@ func (d *DB) walkTable(
 			}
 		case pebble.InternalKeyKindSingleDelete: // must go with its value, or a later compaction would report it as misused
 		default:
-			continue
+			if state, err = stateOfEntry(current, kv.K.UserKey, nil); err != nil {
+				return err
+			}
+			if state == entryDeleted {
+				continue
+			}
+			state = entryOverwritten
 		}
 		if err := visit(kv.K.UserKey, value, state); err != nil {
 			return err
@@ -186,8 +214,9 @@ func stateOfEntry(current *pebble.Iterator, key, value []byte) (entryState, erro
 	return entryLive, err
 }
 
-// ingestLiveEntries adds a new table with the live entries of t.
-func (d *DB) ingestLiveEntries(ctx context.Context, t *pebble.SSTableInfo) error {
+// ingestLiveEntries adds a new table with the live entries of t. It also adds to counts those that a salvage could
+// replace with an old value.
+func (d *DB) ingestLiveEntries(ctx context.Context, t *pebble.SSTableInfo, counts *pebble.Batch) error {
 	path := d.opts.FS.PathJoin(d.opts.Dir, rewriteName)
 	f, err := d.opts.FS.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -203,6 +232,11 @@ func (d *DB) ingestLiveEntries(ctx context.Context, t *pebble.SSTableInfo) error
 			return nil
 		}
 		previous = append(previous[:0], key...)
+		if holdsOnlyCounts(key) && !rebuiltAfterSalvage(key) {
+			if err := counts.Set(key, value, nil); err != nil {
+				return err
+			}
+		}
 		return w.Set(key, value)
 	})
 	if err := errors.Join(err, w.Close()); err != nil {

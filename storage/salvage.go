@@ -116,8 +116,8 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 		s.ranges = append(s.ranges, keySpan{slices.Clone(key), slices.Clone(value)})
 		return nil
 	}
-	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment {
-		return nil // the core rebuilds lane records and the reference counts of body segments
+	if len(key) == 0 || key[0] == spaceSalvage || rebuiltAfterSalvage(key) {
+		return nil
 	}
 	if key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyPosition}, string(key)) {
 		return nil // other metadata would not be valid in the new database
@@ -150,6 +150,9 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 	}
 	return errors.Join(err, s.apply(b, false), b.Close())
 }
+
+// rebuiltAfterSalvage reports whether key is a lane record or the reference count of a body segment. The core rebuilds both.
+func rebuiltAfterSalvage(key []byte) bool { return key[0] == spaceLane || key[0] == spaceSegment }
 
 // Replay applies a change from the replication log on top of the data that Read copied.
 //
