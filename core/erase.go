@@ -12,7 +12,9 @@ import (
 // PruneErased deletes what has been erased but is still stored: the data that an engine removes in the background, and the
 // filters that earlier releases kept with finished tasks. It is meant for the copy of a store that becomes a backup, which
 // no engine may be using. Reads need not see the edits that were passed to write.
-func PruneErased(store Store, write func(change.Edit) error) error {
+//
+// It reports whether it has kept bodies that may be erased, because a damaged message could refer to them.
+func PruneErased(store Store, write func(change.Edit) error) (incomplete bool, _ error) {
 	var failure error
 	err := store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
 		if t, err := decodeMoveTask(value); err == nil && t.redactIfFinished() {
@@ -21,7 +23,7 @@ func PruneErased(store Store, write func(change.Edit) error) error {
 		return failure == nil
 	})
 	if err := errors.Join(err, failure); err != nil {
-		return err
+		return false, err
 	}
 	return commit.PruneErased(store, write)
 }

@@ -32,10 +32,22 @@ func (n historyNode) eraseText(queue string, history bool) {
 	synctest.Wait()
 }
 
+// backUp writes a backup, and reports whether it may contain erased bodies.
+func (n historyNode) backUp() (incomplete bool) {
+	n.t.Helper()
+	n.ok(n.db.Backup(n.t.Context(), "backup", func(store change.Store, write func(change.Edit) error) (err error) {
+		incomplete, err = core.PruneErased(store, write)
+		return err
+	}))
+	return incomplete
+}
+
 // restoreCleanBackup checks that no file of a new backup contains erasedText, and restarts the node from that backup.
 func (n historyNode) restoreCleanBackup() {
 	n.t.Helper()
-	n.ok(n.db.Backup(n.t.Context(), "backup", core.PruneErased))
+	if n.backUp() {
+		n.t.Error("the backup is reported to contain erased bodies")
+	}
 	if found := storefiles.Containing(n.t, n.fs, "backup", erasedText); found != nil {
 		n.t.Errorf("the erased text is in %v", found)
 	}

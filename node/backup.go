@@ -110,7 +110,7 @@ func (b *backups) Create(name string) (adminapi.Backup, error) {
 	if warning != "" {
 		b.log.Warn("backup may be outdated", "backup", name, "reason", warning)
 	}
-	err = b.checkpoint(context.Background(), partial, anonymous)
+	keptWarning, err := b.checkpoint(context.Background(), partial, anonymous)
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
@@ -118,6 +118,7 @@ func (b *backups) Create(name string) (adminapi.Backup, error) {
 		return adminapi.Backup{}, errors.Join(err, os.RemoveAll(partial))
 	}
 	backup, err := b.stat(name)
+	backup.Warning = joinWarnings(warning, keptWarning)
 	b.log.Info("backup created", "path", backup.Path, "bytes", backup.Bytes)
 	return backup, err
 }
@@ -139,14 +140,19 @@ func (b *backups) Download(ctx context.Context, begin func(size int64, warning s
 	}
 	dir := filepath.Join(b.dir, backupDownload)
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := b.checkpoint(ctx, dir, anonymous); err != nil {
+	keptWarning, err := b.checkpoint(ctx, dir, anonymous)
+	if err != nil {
 		return err
 	}
 	files, err := archive.List(dir)
 	if err != nil {
 		return err
 	}
-	return files.Write(begin(files.Size, warning))
+	return files.Write(begin(files.Size, joinWarnings(warning, keptWarning)))
+}
+
+func joinWarnings(warnings ...string) string {
+	return strings.Join(slices.DeleteFunc(warnings, func(w string) bool { return w == "" }), "; ")
 }
 
 // catchUp waits until a standby has applied every write that the primary has acknowledged so far. A cluster without a
@@ -174,34 +180,44 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 		admin.ErrClusterState, st.Primary)
 }
 
-// checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure.
+// checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure. It returns a warning if the
+// backup may contain erased messages.
 //
 // A standby's store can be newer than its definitions. If the request was admitted without a login, checkpoint therefore
 // fails if the store requires one.
-func (b *backups) checkpoint(ctx context.Context, dir string, anonymous bool) error {
+func (b *backups) checkpoint(ctx context.Context, dir string, anonymous bool) (warning string, err error) {
 	db := b.store.db.Load()
 	if db == nil {
-		return fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
+		return "", fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why",
+			admin.ErrClusterState)
 	}
 	if b.replicated && db.Applied() == (change.LogPosition{}) {
-		return fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
+		return "", fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
 	}
 	records := core.PrivateRecordsOf(core.Options{Store: db})
 	if b.shard != core.HomeShard && b.definitions.IsForeign(records) {
-		return fmt.Errorf("%w: this node's users and its store belong to different clusters; "+
+		return "", fmt.Errorf("%w: this node's users and its store belong to different clusters; "+
 			"back up the shard's primary", admin.ErrClusterState)
 	}
 	if err := os.RemoveAll(dir); err != nil {
-		return err
+		return "", err
 	}
-	err := db.Backup(ctx, dir, core.PruneErased)
+	var incomplete bool
+	err = db.Backup(ctx, dir, func(store change.Store, write func(change.Edit) error) (err error) {
+		incomplete, err = core.PruneErased(store, write)
+		return err
+	})
 	if err == nil && anonymous {
 		err = b.checkUnsecured(records)
 	}
 	if err == nil && b.shard != core.HomeShard {
 		err = offline.WriteShardFile(dir, b.shard)
 	}
-	return err
+	if err == nil && incomplete {
+		b.log.Warn("backup may contain erased messages", "reason", "a damaged message could refer to their bodies")
+		warning = "the backup may contain the bodies of erased messages, because a damaged message could refer to them"
+	}
+	return warning, err
 }
 
 func (b *backups) checkUnsecured(records definitions.Storage) error {

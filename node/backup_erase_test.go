@@ -1,6 +1,9 @@
 package node_test
 
 import (
+	"bytes"
+	"errors"
+	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -12,9 +15,11 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/testing/storefiles"
 	"github.com/leasemq/broker/internal/testing/tier"
+	"github.com/leasemq/broker/storage"
 )
 
 const erasedText = "12 Example Street"
@@ -48,7 +53,13 @@ func eraseFromHistory(t *testing.T, n *broker.Node) {
 	if storefiles.Containing(t, vfs.Default, backUp(t, n, "before").Path, erasedText) == nil {
 		t.Fatal("the text cannot be found before it is erased")
 	}
-	mustCallAdmin(t, n, "POST", "queues/orders/tasks", `{"history":true,"delete":true,"filter":{"text":"`+erasedText+`"}}`)
+	runTask(t, n, `{"history":true,"delete":true,"filter":{"text":"`+erasedText+`"}}`)
+}
+
+// runTask starts a task on the queue "orders", and waits until it has completed.
+func runTask(t *testing.T, n *broker.Node, task string) {
+	t.Helper()
+	mustCallAdmin(t, n, "POST", "queues/orders/tasks", task)
 	deadline := time.Now().Add(time.Minute)
 	for !strings.Contains(mustCallAdmin(t, n, "GET", "queues/orders/tasks", ""), "completed") {
 		if time.Now().After(deadline) {
@@ -87,6 +98,47 @@ func TestErasureLeavesNothingInBackupsOrTheAuditLog(t *testing.T) {
 	described := strings.Contains(log, ": filter by text") && strings.Contains(log, ": 2 matched the filter")
 	if err != nil || !described || strings.Contains(log, erasedText) {
 		t.Errorf("audit log (error %v):\n%swant the condition and the count, without the text", err, log)
+	}
+}
+
+// miscountReferences makes each segment of shared bodies lack a reference, as it does if a message is unreadable.
+func miscountReferences(t *testing.T, dir string) {
+	t.Helper()
+	db, _, err := storage.Open(storage.Options{Dir: dir, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &change.Change{Time: 1}
+	err = db.Segments(func(id change.QID, value []byte) bool {
+		value = bytes.Clone(value)
+		value[len(value)-1]++
+		c.Edits = append(c.Edits, change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: value})
+		return true
+	})
+	done := make(chan error, 1)
+	db.Submit(c, func(_ change.Pos, err error) { done <- err })
+	if err := errors.Join(err, <-done, db.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestBackupWarnsIfDamageKeepsErasedBodies(t *testing.T) {
+	t.Parallel()
+	n := run(t, broker.Data(t.TempDir()))
+	mustCallAdmin(t, n, "POST", "queues", `{"name":"orders","settings":{"history":"1h"}}`)
+	large := []core.Message{{Body: []byte(strings.Repeat(erasedText, 500))}}
+	if _, err := n.Client().Publish(t.Context(), "orders", large, nil); err != nil {
+		t.Fatal(err)
+	}
+	intact := backUp(t, n, "intact")
+	if intact.Warning != "" {
+		t.Errorf("the backup of an intact store has the warning %q", intact.Warning)
+	}
+	miscountReferences(t, intact.Path)
+	n = run(t, broker.Data(intact.Path))
+	runTask(t, n, `{"delete":true,"filter":{"text":"`+erasedText+`"}}`)
+	if warning := backUp(t, n, "damaged").Warning; !strings.Contains(warning, "erased messages") {
+		t.Errorf("got the warning %q, want one about erased messages", warning)
 	}
 }
 

@@ -385,6 +385,9 @@ components:
         shard:
           description: The only shard that the backup can be restored into. Absent for shard 0.
           type: integer
+        warning:
+          description: Why the backup may lack writes or contain erased messages. Only in the response that creates it.
+          type: string
       required:
       - name
       - path

@@ -14,27 +14,30 @@ const pruneSegments = 512
 
 // PruneErased does at once what the Reaper has yet to do: it deletes the data of purged and deleted queues, and the erased
 // shared bodies. No engine may be using the store. Reads need not see the edits that were passed to write.
-func PruneErased(store change.Store, write func(change.Edit) error) error {
+//
+// It reports whether it has kept bodies that may be erased, because a damaged message could refer to them.
+func PruneErased(store change.Store, write func(change.Edit) error) (incomplete bool, _ error) {
 	p := pruner{store: store, write: write, released: map[change.QID]int64{}}
 	if err := p.reapQueues(); err != nil {
-		return err
+		return false, err
 	}
 	segments, err := p.erasedSegments()
 	if err != nil {
-		return err
+		return false, err
 	}
 	for some := range slices.Chunk(segments, pruneSegments) {
 		if err := p.sweep(some); err != nil {
-			return err
+			return false, err
 		}
 	}
-	return nil
+	return p.incomplete, nil
 }
 
 type pruner struct {
-	store    change.Store
-	write    func(change.Edit) error
-	released map[change.QID]int64 // by segment, the references that reapQueues has removed
+	store      change.Store
+	write      func(change.Edit) error
+	released   map[change.QID]int64 // by segment, the references that reapQueues has removed
+	incomplete bool                 // a segment has kept its erased bodies because of damage
 }
 
 // prunedSegment is a segment that may hold erased bodies.
@@ -91,6 +94,7 @@ func (p *pruner) erasedSegments() (segments []prunedSegment, _ error) {
 		case live == 0:
 			failure = p.write(change.Edit{Kind: change.EditReapSegments, Ref: change.Ref{QID: id, Seq: change.Seq(id)}})
 		case live < 0: // the count is wrong, so any body may be in use
+			p.incomplete = true
 		case p.released[id] > 0:
 			count := record.AppendSegment(nil, live)
 			failure = p.write(change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: count})
@@ -127,7 +131,8 @@ func (p *pruner) sweep(segments []prunedSegment) error {
 	}
 	for _, seg := range segments {
 		if references[seg.id] < seg.live {
-			continue // a damaged message may refer to any of the bodies
+			p.incomplete = true // a damaged message may refer to any of the bodies
+			continue
 		}
 		var failure error
 		err := p.store.SegmentBodies(seg.id, func(s change.Seq) bool {

@@ -49,7 +49,8 @@ var DeleteBackup = Operation[None, None]{
 	Errors: []int{404, 409},
 }
 
-// BackupWarningHeader is the response header that says why a downloaded backup may be incomplete.
+// BackupWarningHeader is the response header that says why a downloaded backup may lack writes or contain erased
+// messages.
 const BackupWarningHeader = "Backup-Warning"
 
 // Backup is a snapshot of the store. A standalone broker can use a copy as its data directory.
@@ -60,6 +61,8 @@ type Backup struct {
 	Bytes     int64     `json:"bytes"` // total file size in bytes, including hard links shared with the store
 	// The only shard that the backup can be restored into. Absent for shard 0.
 	Shard int `json:"shard,omitzero"`
+	// Why the backup may lack writes or contain erased messages. Only in the response that creates it.
+	Warning string `json:"warning,omitzero"`
 }
 
 // BackupRequest is a backup to create.

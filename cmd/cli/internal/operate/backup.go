@@ -156,6 +156,9 @@ func newBackupCreateCommand(std command.Streams, c *command.Client) *cobra.Comma
 		if err := command.Call(cmd.Context(), c, adminapi.CreateBackup, req, &b); err != nil {
 			return err
 		}
+		if b.Warning != "" {
+			command.PrintEscaped(std.Err, "warning: %s\n", b.Warning)
+		}
 		t := command.Table{}
 		t.Add("name", b.Name)
 		t.Add("path", b.Path)

@@ -41,7 +41,7 @@ function create(refresh) {
     async run() {
       const made = await saveIf('POST', 'backups', 0, { name: name.value });
       refresh();
-      return `Created backup ${made.name}: ${bytes(made.bytes)} in ${made.path}.`;
+      return `Created backup ${made.name}: ${bytes(made.bytes)} in ${made.path}. ${made.warning ?? ''}`.trim();
     },
   });
 }
