@@ -169,7 +169,7 @@ func (s *policySection) takesBack() bool {
 func (s *policySection) Apply(ctx context.Context, pass *declared.Pass) error {
 	changes := s.changes(pass.Undo)
 	if err := s.refusal(); err != nil {
-		pass.Refuse(sectionPolicies, "", "the policies in the configuration are not in effect", err)
+		pass.Refuse(sectionPolicies, "", "the edited policies were not applied", err)
 		return nil
 	}
 	before := s.order(nil)

@@ -299,7 +299,8 @@ func (s *queueSection) update(
 		maps.DeleteFunc(patch, func(key string, _ any) bool { return excepted(key) })
 		// A value that is already right must still become explicit, so that no policy overrides it.
 		err := patch.Apply(c, nil)
-		if err != nil || !slices.Equal(old.Explicit, c.Explicit) || queuesettings.Compare(old, *c) != nil {
+		changed := len(u.Undo) > 0 || !slices.Equal(old.Explicit, c.Explicit) || patch.Differences(old, *c) != nil
+		if err != nil || changed {
 			return err
 		}
 		return errUnchanged

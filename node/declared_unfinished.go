@@ -70,7 +70,7 @@ func describeLeftovers(section string, names []string) string {
 	if more := len(names) - maxNamedLeftovers; more > 0 {
 		names = append(names[:maxNamedLeftovers], fmt.Sprintf("and %d more", more))
 	}
-	return fmt.Sprintf("left over from an earlier version of %s, and still in effect: %s; "+
+	return fmt.Sprintf("no longer in %s, but left over: %s; "+
 		"declare them again, or run 'broker reload' and confirm that they are undone", section, strings.Join(names, ", "))
 }
 

@@ -114,6 +114,9 @@ func (n *Node) lastingProblems() (all []failures.Problem) {
 			Detail:  one.text,
 			Remedy:  "remove that cause, and run 'broker reload' if the problem remains",
 		}
+		if strings.Contains(one.text, "'broker reload'") { // it has its own remedy
+			p.Remedy = "'broker reload --dry-run' shows the details"
+		}
 		if n.config.Clustered() {
 			p.Detail = n.config.Node.Name + ": " + p.Detail
 		}

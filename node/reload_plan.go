@@ -91,7 +91,7 @@ func (n *Node) planDeclarations(next *declarations, plan *adminapi.ReloadPlan) e
 
 func leftoverEffects(held []declared.Departure) (effects []string) {
 	for _, d := range held {
-		effects = append(effects, d.Undo.Name()+" is no longer in the configuration, and is undone")
+		effects = append(effects, d.Undo.Name()+" is no longer in the configuration, and is undone only with a confirmation")
 	}
 	slices.Sort(effects)
 	if more := len(effects) - maxListedLeftovers; more > 0 {

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -198,6 +199,9 @@ func (n *Node) definitionProblems() (texts []string) {
 		texts = append(texts, err.Error())
 	}
 	for _, p := range n.definitions.Problems() {
+		if p.Kind.Followed() && slices.Contains(n.declared.problems.keys(), settingOf(p.Kind)) {
+			continue // a single broker has already said what is left over, with another remedy
+		}
 		text := p.String()
 		if !p.Unreadable && n.replica != nil && n.replica.Single() {
 			text += "; a single broker also applies its own files, including removals, before it first serves clients"

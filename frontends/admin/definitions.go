@@ -226,7 +226,7 @@ func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.O
 	}
 	out.Warnings = warnings
 	for _, e := range changes {
-		if old, _ := d.store.Get(e.Kind, e.Name); old.Source.File != "" {
+		if old, _ := d.store.Get(e.Kind, e.Name); old.Source.File != "" && !d.store.LeftOver(e.Key) {
 			out.Warnings = append(out.Warnings, fmt.Sprintf(
 				"%s came from %s; make the same change there, or 'broker definitions apply' will report a conflict",
 				e.Key, old.Source.File))

@@ -110,6 +110,10 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 	var requests sync.WaitGroup
 	defer crash.Wait(&requests)
 	for ctx.Err() == nil {
+		if sub := o.subscription.Load(); sub.delivers() && r.notePause(sub) {
+			wait.For(ctx.Done(), time.Second) // a delivery that is returned would look like a consumer's failure
+			continue
+		}
 		got, held, err := r.receive(ctx, o, owner)
 		if len(got) == 0 || err != nil {
 			o.window.release(held)
@@ -186,6 +190,15 @@ func (r *outboxRunner) clientOf(u *access.User) *core.Client {
 	return r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
 }
 
+// notePause reports whether a webhook is paused, and if so shows the reason in its status.
+func (r *outboxRunner) notePause(sub *subscription) bool {
+	reason := r.pauseReason(sub)
+	if reason != "" {
+		sub.outbox.lastError.Store(&deliveryError{"paused: " + reason, time.Now()})
+	}
+	return reason != ""
+}
+
 // deliver makes one attempt, and settles the message according to its outcome.
 func (r *outboxRunner) deliver(
 	ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
@@ -193,12 +206,10 @@ func (r *outboxRunner) deliver(
 	client := r.clientOf(sub.User)
 	settlement := core.Settlement{Receipt: d.Receipt}
 	isNotice := len(d.Topic) == 0
-	paused := r.pauseReason(sub)
 	switch {
 	case !isNotice && !sub.delivers():
 		client.Discards().AddInQueue(discard.SubscriptionEnded, sub.queue, 1)
-	case paused != "":
-		sub.outbox.lastError.Store(&deliveryError{"paused: " + paused, time.Now()})
+	case r.notePause(sub):
 		wait.For(ctx.Done(), time.Second)
 		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):

@@ -81,7 +81,7 @@ func (s *Store) check(op Op, old Entry) error {
 		return fmt.Errorf("%w: %s: use a JSON object of at most %d bytes", ErrInvalid, op.Key, MaxValueBytes)
 	case op.MustExist && old.Removed():
 		return fmt.Errorf("%s: %w", op.Key, ErrNotFound)
-	case !s.clustered && old.Source.File != "" && !bytes.Equal(old.Value, op.Value) && !s.leftOver(op.Key):
+	case !s.clustered && old.Source.File != "" && !bytes.Equal(old.Value, op.Value) && !s.LeftOver(op.Key):
 		return fmt.Errorf("%s is %w: edit %s", op.Key, ErrFromFile, old.Source)
 	case op.Create && !old.Removed():
 		return fmt.Errorf("%s %w", op.Key, ErrExists)

@@ -107,14 +107,17 @@ func withFormer(configured, former fileEntries) fileEntries {
 			if listed && (kind == KindQuota || bytes.Equal(current.Value, e.Value)) {
 				e = current // the file may have another path now
 			}
+			if !listed {
+				e.Version = seedVersion // the API can change it now, and takes version 0 for an entry that does not exist
+			}
 			put(files, e.Key, e)
 		}
 	}
 	return files
 }
 
-// leftOver reports whether a standalone broker has an entry from a file that no longer lists it.
-func (t *table) leftOver(k Key) bool {
+// LeftOver reports whether a standalone broker has an entry from a file that no longer lists it.
+func (t *table) LeftOver(k Key) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	_, inEffect := t.files[k.Kind][k.Name]
@@ -126,7 +129,7 @@ func (t *table) leftOver(k Key) bool {
 func (s *Store) releaseLeftovers(written []Key) error {
 	var removals []Entry
 	for _, k := range written {
-		if s.leftOver(k) {
+		if s.LeftOver(k) {
 			removals = append(removals, Entry{Key: k})
 		}
 	}

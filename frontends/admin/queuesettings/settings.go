@@ -221,6 +221,9 @@ func (s Settings) Changes(have, want settings.QueueConfig) []Change {
 	return changes(Of(have), wanted)
 }
 
+// emptyText stands for an empty value in Change.New.
+const emptyText = "empty"
+
 // changes compares the settings that are present in want.
 func changes(have, want Settings) (out []Change) {
 	for _, f := range queueFields() {
@@ -228,7 +231,7 @@ func changes(have, want Settings) (out []Change) {
 			continue
 		}
 		if a, b := f.Format(have[f.Key]), f.Format(want[f.Key]); a != b {
-			out = append(out, Change{f.Key, cmp.Or(a, "not set"), cmp.Or(b, "empty")})
+			out = append(out, Change{f.Key, cmp.Or(a, "not set"), cmp.Or(b, emptyText)})
 		}
 	}
 	return out

@@ -128,4 +128,12 @@ func (u Update) Concerns(key string) bool {
 }
 
 // Compare lists the settings in which two configurations differ.
-func Compare(before, after settings.QueueConfig) []Change { return changes(Of(before), Of(after)) }
+func Compare(before, after settings.QueueConfig) []Change {
+	all := changes(Of(before), Of(after))
+	for i, c := range all {
+		if c.New == emptyText {
+			all[i].New = "not set" // "empty" could be a queue's name
+		}
+	}
+	return all
+}

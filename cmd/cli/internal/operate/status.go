@@ -283,7 +283,7 @@ func (s *brokerStatus) table() (t command.Table) {
 	addFirst(&t, "stopped", s.Stopped)
 	if len(s.Stopped) > 0 {
 		t.Add("", "their users are disabled, removed or anonymous, or lack a permission; "+
-			"restore the access, or adopt or delete them (docs/deploy/permissions.md)")
+			"restore the access, or adopt or delete them (docs/deploy/permissions.md); 'broker sns resume' adopts a webhook")
 	}
 	addFirst(&t, "no owner", s.Unattributed)
 	if len(s.Unattributed) > 0 {
