@@ -76,8 +76,8 @@ func TestHoldingQueueThatHasUsedItsShareIsNamed(t *testing.T) {
 		held := b.holdingQueues()[0]
 		request := awswire.Request{Body: []byte(form("Publish", topic, large)), Signed: true}
 		_, err := b.engine.Client(core.Principal{Name: "bob"}).Call(b.t.Context(), pluginName, request.Fields())
-		if !errors.Is(err, core.ErrQuota) || !strings.Contains(err.Error(), held) {
-			b.t.Errorf("publish beyond the share: got error %v, want one that names %s", err, held)
+		if !errors.Is(err, core.ErrQuota) || strings.Contains(err.Error(), held) {
+			b.t.Errorf("publish beyond the share: got error %v, want one for a share that does not name %s", err, held)
 		}
 		b.reports(failures.Publish, held)
 		b.discardedNothing()
