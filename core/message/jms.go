@@ -18,6 +18,17 @@ const (
 	HeaderContentType   = "content-type"
 )
 
+// IsSchedulerHeader reports whether a header or JMS property instructs the scheduler of ActiveMQ, Artemis or this broker.
+// A delivery has none of these, because a consumer that forwards it would have the instruction carried out again.
+func IsSchedulerHeader(name string) bool {
+	switch name {
+	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT",
+		"AMQ_SCHEDULED_CRON", "AMQ_SCHEDULER_ACTION", "_AMQ_SCHED_DELIVERY":
+		return true
+	}
+	return false
+}
+
 // TypeBoolean is the attribute type of a JMS boolean property. The value is "true" or "false".
 const TypeBoolean = "String.Boolean"
 

@@ -97,7 +97,7 @@ func (s *Stored) resolve(a *Attribute, consumer Origin) bool {
 }
 
 // Withheld reports whether a sender's attribute is kept from a consumer of the given protocol, because it could pass for
-// the sender's name or the topic, which the broker sets.
+// the sender's name or the topic, which the broker sets, or for an instruction to the scheduler.
 //
 // The name HeaderUserID has no meaning in SQS and MQTT, whose specifications promise that their own consumers get it.
 func (s *Stored) Withheld(a *Attribute, consumer Origin) bool {
@@ -106,6 +106,8 @@ func (s *Stored) Withheld(a *Attribute, consumer Origin) bool {
 		return false
 	case a.Name == AttributeTopic:
 		return len(s.Topic) > 0
+	case IsSchedulerHeader(a.Name): // a frontend that knows these headers does not store its senders' values
+		return s.Style() != StyleHeaders && consumer.encoding().style == StyleHeaders
 	case a.Name == HeaderUserID && consumer == s.Origin && s.Style() != StyleHeaders:
 		return false
 	}

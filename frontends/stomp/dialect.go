@@ -16,6 +16,9 @@ import (
 // A header that ActiveMQ, Artemis or RabbitMQ interprets must either take effect or be rejected with a reason. The
 // functions in this file reject the headers that cannot take effect.
 
+// routingTypeName is Artemis's header that says whether a SEND is for a queue or a topic.
+const routingTypeName = "destination-type"
+
 func unsupportedHeader(name, why string) *fault {
 	return fail("Unsupported header", "'%.100s' is not supported: %s.", name, why)
 }
@@ -38,7 +41,7 @@ func (c *conn) checkSendHeader(h *frame.Header, d *destination) *fault {
 		}
 	case "transformation":
 		return checkTransformation(h)
-	case "destination-type":
+	case routingTypeName:
 		return checkRoutingType(h, d)
 	}
 	return nil

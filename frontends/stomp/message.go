@@ -156,7 +156,7 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	hasRetain := false // the sender's own header, such as retain:set, comes before the standard property
 	m.Headers(core.OriginSTOMP, func(a core.Attribute) bool {
 		repeatsRetain := hasRetain && a.Kind == core.AttributeProperty && a.Name == message.PropertyRetain
-		if m.Internal(&a) || repeatsRetain {
+		if m.Internal(&a) || repeatsRetain || isInstruction(m, &a) {
 			return true
 		}
 		if a.Kind == core.AttributeProperty && strings.HasPrefix(a.Name, "mqtt.") {
@@ -209,6 +209,20 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = appendNumber(b, "priority", int64(m.Priority))
 	}
 	return b
+}
+
+// isInstruction reports whether a stored attribute would instruct the broker if a consumer forwarded it as a header.
+// Version 0.2.0 stored the instructions of a SEND, and other protocols treat x-delay as an ordinary property.
+func isInstruction(m *core.Stored, a *core.Attribute) bool {
+	switch {
+	case a.Name == "x-delay":
+		return true
+	case a.Kind == core.AttributeProperty:
+		return message.IsSchedulerHeader(a.Name)
+	case m.Origin == core.OriginSTOMP:
+		return isArgument(a.Name) || a.Name == routingTypeName
+	}
+	return false
 }
 
 // appendStandardProperty appends the headers for a standard property, and nothing for a property that only MQTT has.

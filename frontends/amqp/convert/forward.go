@@ -70,9 +70,6 @@ func (h *Hop) replaces(annotation string) bool {
 		return false
 	}
 	switch annotation {
-	case "x-opt-delivery-delay", "x-opt-delivery-time", "x-opt-delivery-repeat", "x-opt-delivery-period",
-		"x-opt-delivery-cron":
-		return true
 	case "x-cc": // RabbitMQ would also route the message to these queues or topics
 		return h.Peer == RabbitMQ
 	case "x-opt-routing-type": // Artemis would choose between the address's queue and its topic

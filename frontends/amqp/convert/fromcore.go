@@ -146,7 +146,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		b = hop.appendKey(b)
 		e.fields[fieldUserID] = nil // the next broker would compare it with the bridge's user
 	}
-	b = e.appendAnnotations(b, hop)
+	b = e.appendAnnotations(b, hop, jms)
 	b = appendList(b, wire.TypeProperties, e.fields[:])
 	if e.numApplication > 0 {
 		var start int
@@ -386,7 +386,7 @@ func (e *Encoder) appendHeader(b []byte, d *core.Delivery, count uint32, expires
 }
 
 // appendAnnotations appends the sender's message annotations, followed by those of the broker.
-func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
+func (e *Encoder) appendAnnotations(b []byte, hop *Hop, jms bool) []byte {
 	if e.numAdded == 0 && e.annotations.IsNull() {
 		return b
 	}
@@ -398,13 +398,24 @@ func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
 		name := string(key.Content())
 		newSource := e.numAdded > 0 && name == annotationSource
 		newTo := e.topicSet && name == annotationTo
-		replaced := newSource || newTo || hop.replaces(name)
+		replaced := newSource || newTo || hop.replaces(name) || isInstruction(name, jms)
 		if sent.Err == nil && !replaced {
 			b = append(append(b, key...), v...)
 			count = count + 1
 		}
 	}
 	return wire.EndCompound(append(b, e.added...), start, 2*count)
+}
+
+// isInstruction reports whether a message annotation would delay or repeat the message again if a consumer forwarded it.
+func isInstruction(annotation string, jms bool) bool {
+	switch annotation {
+	case "x-opt-delivery-time":
+		return !jms // a JMS client shows it as JMSDeliveryTime, and replaces it in every send
+	case "x-opt-delivery-delay", "x-opt-delivery-repeat", "x-opt-delivery-period", "x-opt-delivery-cron":
+		return true
+	}
+	return false
 }
 
 // appendList appends a described list without its trailing nulls. It appends nothing if all fields are null.

@@ -135,9 +135,11 @@ func (e *Encoder) checkProperty(name string, v wire.Value, native bool) {
 }
 
 // AdaptFrom prepares a message from another broker for [Sections.ToCore]. It makes the JMS type explicit where the section
-// and the content type would mislead a consumer.
+// and the content type would mislead a consumer. A delay or a schedule that the other broker has left in the message has
+// no effect.
 func (s *Sections) AdaptFrom(peer Peer) {
 	s.peer = peer
+	s.delivered = true
 	if peer == RabbitMQ {
 		s.unwrapSTOMPReplyTo()
 		v := s.annotations.Lookup(annotationRabbitType)

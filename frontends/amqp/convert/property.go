@@ -88,6 +88,9 @@ func (s *Sections) addProperties(out *core.Message, repeat *destination.Repeat, 
 			}
 		}
 
+		if s.delivered && message.IsSchedulerHeader(name) {
+			continue
+		}
 		if slices.Contains(applied, name) { // the first value of a name wins
 			continue
 		}
