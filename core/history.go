@@ -38,7 +38,7 @@ func (e *Engine) openHistory(q *queue) {
 	if err != nil { // the queue must stay usable
 		e.life.LogError("failed to read history", err, "queue", q.name)
 	}
-	q.history.Store(&historyWriter{to: to})
+	q.history.Store(&historyWriter{to: to, ledger: newEntryLedger()})
 	q.syncHistoryLocked() // nobody else has the queue yet
 }
 

@@ -21,6 +21,8 @@ const minHistoryBodyBytes = 4 << 10
 //  1. It stages the entries, which reads their messages.
 //  2. It calls queue.lockHistoryLocked, and defers unlock.
 //  3. It begins the batch, and calls write before it deletes the messages.
+//
+// A deletion that leaves no entry calls queue.waiveEntryLocked instead. Any other deletion panics in tests.
 type historyWriter struct {
 	to         *queue       // nil if the history cannot be read
 	entryBytes atomic.Int64 // average size of the previous operation's entries; may be read without the lock
@@ -28,6 +30,7 @@ type historyWriter struct {
 	staged      []stagedEntry
 	stagedBytes int
 	stagedAt    int64
+	ledger      entryLedger
 
 	by      *inspect.Client // the latest consumer
 	byText  string          // its description
@@ -172,6 +175,7 @@ func (q *queue) stageEntryLocked(le *lanes.Lease, rec []byte, outcome message.Ou
 	var s Stored
 	if err != nil || w.to == nil || message.Decode(rec, &s) != nil {
 		e.histories.skipped.Add(1)
+		q.waiveEntryLocked(le.Seq)
 		return
 	}
 	if len(w.staged) == 0 {
@@ -219,6 +223,9 @@ func (q *queue) lockHistoryLocked() *historyWriter {
 	if err := w.to.usableLocked(); err != nil {
 		w.to.degradeLocked(err)
 		q.engine.histories.skipped.Add(int64(len(w.staged)))
+		for _, entry := range w.staged {
+			q.waiveEntryLocked(entry.seq)
+		}
 		w.unlock()
 		return nil
 	}
@@ -242,6 +249,7 @@ func (w *historyWriter) write(batch *commit.Batch) {
 		seq := batch.TakeSeq()
 		history.journal.PutEntry(batch, seq, rec)
 		history.dispatch.AddUncached(seq, rec)
+		w.ledger.allowDeletion(entry.seq)
 	}
 	history.journal.Snapshot(batch)
 }

@@ -513,6 +513,9 @@ func (r *mover) removeLocked(batch *commit.Batch, q *queue, le *lanes.Lease, c *
 	if r.Delete {
 		e.bodies.Erase(batch, le.Segment)
 	}
+	if r.Delete || c.to != nil {
+		q.waiveEntryLocked(le.Seq)
+	}
 	q.journal.PutDrop(batch, le)
 	switch {
 	case c.to != nil:
