@@ -1,21 +1,48 @@
+//go:build unix
+
 package core_test
 
 import (
 	"crypto/rand"
 	"flag"
+	"fmt"
 	"runtime"
 	"testing"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/cputime"
 	"github.com/leasemq/broker/storage"
 )
 
 var historyEntries = flag.Int("history.entries", 168_000, "entries of BenchmarkHistorySearch")
 
-// BenchmarkHistorySearch finds the newest ID in a history of 200-byte messages, and a 168th of it, like an hour of a week.
+// escapedOrder is an order of 200 bytes as Python's json.dumps writes it. It takes a number and 26 characters.
+const escapedOrder = `{"order": %07d, "token": "%s", "name": "J\u00fcrgen M\u00f6ller", ` +
+	`"address": "Hauptstra\u00dfe 5\nK\u00f6ln", "note": "\"Fragile\" \ud83d\udce6", "paid": true}`
+
+// BenchmarkHistorySearch searches a history of 200-byte messages for the newest ID, for a text that none of them contains,
+// and for a 168th of them, like an hour of a week.
 func BenchmarkHistorySearch(b *testing.B) {
+	b.Run("binary", func(b *testing.B) {
+		benchmarkHistorySearch(b, func(int) []byte {
+			body := make([]byte, 200)
+			rand.Read(body)
+			return body
+		})
+	})
+	b.Run("json", func(b *testing.B) {
+		benchmarkHistorySearch(b, func(n int) []byte { return fmt.Appendf(nil, escapedOrder, n, rand.Text()) })
+	})
+	b.Run("sns", func(b *testing.B) {
+		benchmarkHistorySearch(b, func(n int) []byte {
+			return fmt.Appendf(nil, `{"Type":"Notification","Message":%q}`, fmt.Sprintf(escapedOrder, n, rand.Text()))
+		})
+	})
+}
+
+func benchmarkHistorySearch(b *testing.B, body func(n int) []byte) {
 	ctx := b.Context()
 	engine := core.EngineOf(openBench(b, storage.Options{}))
 	c := engine.Client(core.Principal{Broker: true, Operator: true})
@@ -28,8 +55,7 @@ func BenchmarkHistorySearch(b *testing.B) {
 	check(err)
 	msgs := make([]core.Message, 1000)
 	for i := range msgs {
-		msgs[i].Body = make([]byte, 200)
-		rand.Read(msgs[i].Body)
+		msgs[i].Body = body(i)
 	}
 	var hour inspect.Filter
 	var got []core.Delivery
@@ -52,12 +78,18 @@ func BenchmarkHistorySearch(b *testing.B) {
 		check(err)
 	}
 
-	id := inspect.Filter{IDs: []string{got[len(got)-1].ID.String()}}
-	for name, filter := range map[string]inspect.Filter{"id": id, "hour": hour} {
+	for name, filter := range map[string]inspect.Filter{
+		"id":    {IDs: []string{got[len(got)-1].ID.String()}},
+		"jms":   {IDs: []string{string(got[len(got)-1].ID.AppendJMS(nil))}},
+		"hour":  hour,
+		"text":  {Text: "order-4711"},
+		"loose": {LooseText: "Jörg Müller"},
+	} {
 		b.Run(name, func(b *testing.B) {
 			var matched, examined int
 			var peak uint64
 			var memory runtime.MemStats
+			defer cputime.Measure(b)()
 			for b.Loop() {
 				o := core.SearchOptions{Filter: filter, History: true, Limit: 1000}
 				for more := true; more; {

@@ -99,6 +99,9 @@ const (
 const (
 	workPerPause = 512 << 10
 	searchPause  = time.Millisecond
+	// A message that lacks the wanted ID is only read, and counts as this fraction of its usual work. A search for an ID
+	// thus uses up to four fifths of a processor, but ends much sooner.
+	idScanDiscount = 16
 )
 
 // search runs one step of a search in this shard's partition. It reads storage without the queue's lock, in batches:
@@ -343,6 +346,11 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	}
 	s.page.Examined++
 	s.advance(p, seq)
+	if !s.Reverse && s.matcher.LacksID(rec) { // a reverse search looks up each record, and needs its time of arrival
+		s.work += (workPerMessage + len(rec)) / idScanDiscount
+		s.page.More = s.page.More || s.exhausted()
+		return !s.exhausted()
+	}
 	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
 
 	var m Stored

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"encoding/hex"
 	"fmt"
-	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -52,8 +51,8 @@ type Filter struct {
 	Outcomes    []message.Outcome `json:",omitzero"` // any of these; only the entries of a history have one
 	// Refs selects any of these stored messages; see FormatRef. Several messages can share an ID, but not a ref.
 	Refs []string `json:",omitzero"`
-	// LooseText is like Text, but ignores letter case and the layout of JSON: white space around the text and next to
-	// punctuation, the kind and amount of other white space, and backslashes before a quote or a backslash.
+	// LooseText is like Text, but also matches what the body's JSON escapes decode to, even in nested documents. It ignores
+	// letter case, white space around the text and next to punctuation, and the kind and amount of other white space.
 	LooseText string `json:",omitzero"`
 	// AsOf, in Unix milliseconds, leaves out the messages that were enqueued or first dead-lettered later. Ages are
 	// measured at that time.
@@ -94,7 +93,7 @@ type Matcher struct {
 	ids    map[message.ID]bool
 	jmsIDs map[string]bool
 	texts  [][]byte // Filter.Text in each encoding that a body may use
-	loose  [][]byte // likewise for Filter.LooseText, normalized
+	loose  looseText
 	// A selector that tests the delivery count is in lateSelector, and any other is in selector.
 	selector, lateSelector *selector.Selector
 	reason                 message.DeadLetterReason // that Filter.Cause names, if any
@@ -136,7 +135,7 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		if id, ok := ParseID(text); ok {
 			m.ids[id] = true
 		} else if strings.HasPrefix(text, "ID:") {
-			m.jmsIDs[text] = true
+			m.addJMSID(text)
 		} else {
 			return invalid("invalid message ID %.100q: use a whole UUID, or a JMSMessageID that starts with ID:", text)
 		}
@@ -167,10 +166,7 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		m.texts = encodings(f.Text)
 	}
 	if f.LooseText != "" {
-		for _, text := range encodings(strings.TrimSpace(f.LooseText)) {
-			normalized, _ := appendLoose(nil, text, math.MaxInt)
-			m.loose = append(m.loose, normalized)
-		}
+		m.loose = compileLoose(f.LooseText)
 	}
 
 	// A cause is "reason", "reason: whole explanation", or just text from an explanation.
@@ -182,6 +178,15 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		m.explanation = []byte(strings.TrimSpace(explanation))
 	}
 	return m, nil
+}
+
+// addJMSID adds a JMSMessageID, which either a sender has assigned or the broker has derived from a message's ID.
+func (m *Matcher) addJMSID(text string) {
+	m.jmsIDs[text] = true
+	uuid, _, _ := strings.Cut(strings.TrimPrefix(text, "ID:"), ":")
+	if id, ok := ParseID(uuid); ok && string(id.AppendJMS(nil)) == text {
+		m.ids[id] = true
+	}
 }
 
 // ParseID parses the text form of a message ID.
@@ -275,12 +280,25 @@ func (m *Matcher) Headers(s *message.Stored) (bool, error) {
 	return selected(s, m.selector, 0)
 }
 
+// LacksID reports whether a record fails the condition on IDs. It is a shortcut that costs less than Headers, and returns
+// false for a record whose ID cannot be read.
+func (m *Matcher) LacksID(rec []byte) bool {
+	if len(m.filter.IDs) == 0 || message.CheckRecord(rec) != nil {
+		return false
+	}
+	if len(m.jmsIDs) == 0 {
+		return !m.ids[message.RecordID(rec)]
+	}
+	var s message.Stored
+	return message.Decode(rec, &s) == nil && !m.hasID(&s)
+}
+
 func (m *Matcher) hasID(s *message.Stored) bool {
 	if m.ids[s.ID] || len(m.jmsIDs) == 0 {
 		return m.ids[s.ID]
 	}
 	e, _ := s.Envelope()
-	return m.jmsIDs[string(e.MessageID)] || m.jmsIDs[string(s.ID.AppendJMS(nil))]
+	return m.jmsIDs[string(e.MessageID)]
 }
 
 func (m *Matcher) hasCause(s *message.Stored) bool {
@@ -310,10 +328,11 @@ func (m *Matcher) NeedsBody() bool { return len(m.texts)+len(m.loose) > 0 }
 
 // Body tests the conditions on the body.
 func (m *Matcher) Body(body []byte) bool {
-	has := func(texts [][]byte, contains func(body, text []byte) bool) bool {
-		return len(texts) == 0 || slices.ContainsFunc(texts, func(text []byte) bool { return contains(body, text) })
+	inBody := func(text []byte) bool { return bytes.Contains(body, text) }
+	if len(m.texts) > 0 && !slices.ContainsFunc(m.texts, inBody) {
+		return false
 	}
-	return has(m.texts, bytes.Contains) && has(m.loose, containsLoose)
+	return len(m.loose) == 0 || m.loose.matches(body)
 }
 
 // State reports whether the filter admits a message in the given state. Ready also admits Paused, so that an operator

@@ -6840,7 +6840,7 @@ paths:
           items:
             type: string
           type: array
-      - description: The body contains this text, apart from letter case and the white space and escaped quotes of JSON.
+      - description: The body contains this text, apart from letter case and the white space and escapes of JSON.
         in: query
         name: loose_text
         schema:
@@ -7155,7 +7155,7 @@ paths:
           items:
             type: string
           type: array
-      - description: The body contains this text, apart from letter case and the white space and escaped quotes of JSON.
+      - description: The body contains this text, apart from letter case and the white space and escapes of JSON.
         in: query
         name: loose_text
         schema:

@@ -142,7 +142,7 @@ var (
 	}
 	byLooseText = Parameter{
 		Name:        "loose_text",
-		Description: "The body contains this text, apart from letter case and the white space and escaped quotes of JSON.",
+		Description: "The body contains this text, apart from letter case and the white space and escapes of JSON.",
 	}
 	byAsOf = Parameter{
 		Name:        "as_of",

@@ -7,6 +7,7 @@ import { refFilter } from './filter.js';
 import { count, plural } from './format.js';
 
 const perPage = 20;
+const notSearched = 'The text is not looked for in attributes, or in bodies that are compressed or encoded in Base64.';
 
 // searchTab is a tab that searches a queue or its history, and lets the user select what it finds.
 //   - at is the tab's part of the URL, and fixed holds the parameters that every search request has.
@@ -116,8 +117,8 @@ export function searchTab(name, app, queue, options) {
     bar.hidden = cancel.hidden = !running || !filtered();
     failed.setText(error ?? (damaged ? new Error(`Skipped ${plural(damaged, 'damaged message')}, which cannot be read.`) : null));
     list.node.hidden = !shown().length;
-    none.hidden = rows.length > 0 || !complete || filtered() || damaged > 0;
-    setText(none, nothing(queue.now));
+    none.hidden = rows.length > 0 || !complete || (filtered() && !filter.loose_text) || damaged > 0;
+    setText(none, filter.loose_text ? notSearched : nothing(queue.now));
     drawPages(complete ? rows.length : size, complete || !filtered());
     drawSelection();
     for (const r of shown()) r.update?.();
