@@ -27,7 +27,7 @@ func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
 	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
 	flags.StringSliceVar(&f.Refs, "ref", nil, "match the one stored message with this `REF` (repeatable)")
-	flags.StringVar(&f.LooseText, "loose-text", "", "match bodies that contain `TEXT`, ignoring case and JSON layout")
+	flags.StringVar(&f.LooseText, "loose-text", "", "match bodies that contain `TEXT`, ignoring case, JSON escapes and layout")
 	flags.Var(filterTime{&f.AsOf}, "as-of", "match messages that had arrived by this RFC 3339 `TIME`")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
 	flags.StringSliceVar(&f.States, "state", nil,
@@ -308,6 +308,7 @@ func newQueueSearchCommand(std command.Streams, c *command.Client) *cobra.Comman
 		err := s.print(cmd.Context(), args[0], out, "--count 0")
 		if err == nil {
 			command.PrintEscaped(std.Err, "%d found, %d examined\n", s.found, s.examined)
+			explainTextLimits(std, s.filter, int64(s.found))
 		}
 		return err
 	})

@@ -91,6 +91,9 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		if err := command.Call(ctx, m.c, command.At(adminapi.StartTaskDryRun(), source), dryRun, &preview); err != nil {
 			return err
 		}
+		if !preview.Partial && (m.req.DryRun || preview.Matched == 0) {
+			explainTextLimits(m.std, m.filter, preview.Matched)
+		}
 		what := m.describe(source, preview)
 		switch {
 		case m.req.DryRun && m.out.Format != "table":
@@ -128,6 +131,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	}
 
 	showErr := showTasks(m.out, task)
+	m.explainMatches(task)
 	taskErr := m.outcome(task) // may print a warning, even if the output failed
 	return cmp.Or(showErr, taskErr)
 }
