@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/leasemq/broker/internal/cronexpr"
 )
 
 // Protocols holds the settings that several protocols share. Their keys are at the top level of the configuration.
@@ -16,6 +18,7 @@ type Protocols struct {
 	StickyGroups   bool          `yaml:"sticky_groups" doc:"Assign each message group (JMSXGroupID) to one STOMP, OpenWire or AMQP consumer for that consumer's lifetime, as ActiveMQ does. If false, all consumers share each group, and groups are served round-robin."`
 	PoisonMessages string        `yaml:"poison_messages" oneof:"retry|dead-letter" doc:"What follows when an OpenWire or AMQP client gives up on a message. With 'retry', the queue's redelivery and dead_letter.max_receives settings apply first. With 'dead-letter', the message is dead-lettered at once, as by ActiveMQ without its redelivery plugin."`
 	PopulateUserID bool          `yaml:"populate_user_id" doc:"Add the name of the authenticated sender to each STOMP, OpenWire and AMQP message, in the JMSXUserID header or property."`
+	ScheduleZone   string        `yaml:"schedule_zone" doc:"Time zone of the cron expressions that clients send in AMQ_SCHEDULED_CRON, such as Europe/Berlin. ActiveMQ uses the zone of its host. A change applies only to new schedules. Empty: UTC."`
 	AllowedOrigins []string      `yaml:"allowed_origins" doc:"Origins of web pages on other hosts that may use SQS, SNS and the WebSocket listeners, such as https://app.example.org, https://*.example.org, http://localhost:* or * for any origin. Without authentication, these pages have the same access as any other client."`
 }
 
@@ -68,6 +71,9 @@ func (o webOrigin) covers(other webOrigin) bool {
 func (k *checker) protocols(p Protocols) {
 	if p.IdleTimeout > 0 && p.IdleTimeout < time.Second {
 		k.fail("idle_timeout", "use at least 1s, or 0s for no timeout")
+	}
+	if _, err := cronexpr.LoadZone(p.ScheduleZone); err != nil {
+		k.fail("schedule_zone", "%v", err)
 	}
 	for _, pattern := range p.AllowedOrigins {
 		if _, ok := parseOrigin(pattern); !ok && pattern != "*" {

@@ -32,3 +32,14 @@ func TestOriginsThatCannotMatchAreInvalid(t *testing.T) {
 		}
 	}
 }
+
+func TestScheduleZoneNeedsAnIANAName(t *testing.T) {
+	for zone, valid := range map[string]bool{"": true, "Europe/Berlin": true, "localtime": false, "Berlin": false} {
+		c := configs.Default()
+		c.ScheduleZone = zone
+		err := c.Check(nil)
+		if refused := err != nil && strings.Contains(err.Error(), "schedule_zone"); refused == valid {
+			t.Errorf("zone %q: got %v", zone, err)
+		}
+	}
+}

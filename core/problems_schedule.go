@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core/failures"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/cronexpr"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -56,7 +57,7 @@ func (s *Schedule) diagnose(err error) (cause, detail, remedy string) {
 		destination = fmt.Sprintf("topic %.200q", s.Topic)
 	}
 	switch {
-	case errors.Is(err, errUnknownZone):
+	case errors.Is(err, cronexpr.ErrUnknownZone):
 		return "this node does not know its time zone", err.Error(), "update this node or its time zone files"
 	case errors.Is(err, ErrNoQueue) && s.Queue != "":
 		return "its " + destination + " does not exist", "", createQueueHint(s.Queue)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -33,6 +34,8 @@ const (
 
 	// ScheduleHeader is the user attribute in which each run carries the name of its schedule. The name is ActiveMQ's.
 	ScheduleHeader = "scheduledJobId"
+	// DueTimeHeader is the user attribute in which each run carries the time at which it was due, in Unix milliseconds.
+	DueTimeHeader = "scheduledDueTime"
 )
 
 // Schedule says when and where a message is sent. Set either Cron or Period, and either Queue or Topic.
@@ -44,6 +47,7 @@ type Schedule struct {
 	Queue, Topic string
 	Cron         string // five fields, which may follow CRON_TZ=ZONE if Zone is empty
 	Zone         string // an IANA name; the default is UTC
+	Dialect      string // of Cron: DialectCrontab, DialectActiveMQ, or empty for the rules of v0.2.0
 	// Period is the time between runs. The first run is due after the message's Delay.
 	Period  time.Duration
 	Repeats int64 // with Period, the number of runs after the next one; negative means forever
@@ -69,7 +73,7 @@ func (s *Schedule) check(now int64) error {
 	case s.Period != 0 || s.Repeats != 0:
 		return errCronCombined
 	}
-	c, err := parseCron(s.Cron, s.Zone)
+	c, err := s.parseCron()
 	if err != nil {
 		return err
 	}
@@ -112,7 +116,8 @@ func (s *storedSchedule) encode(m Message) *Message {
 	m.Delay = 0
 	m.TTL = 0
 	m.ExpiresAt = 0
-	m.Attributes = append(slices.Clip(m.Attributes), Attribute{Kind: AttributeSystem, Name: repeatAttribute, Value: b})
+	m.Attributes = s.appendDialect(slices.Clip(m.Attributes))
+	m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: repeatAttribute, Value: b})
 	return &m
 }
 
@@ -137,12 +142,12 @@ func decodeSchedule(stored *Stored) (s storedSchedule, m Message, ok bool) {
 	}
 	m.ID = MessageID{}
 	m.TTL = s.ttl
-	m.Attributes = m.Attributes[:last:last]
+	m.Attributes, s.Dialect = cutDialect(m.Attributes[:last:last])
 	return s, m, !r.Failed && (s.Cron != "" || s.Period > 0)
 }
 
-// runOf returns the message that the next run publishes.
-func (s *storedSchedule) runOf(m Message) Message {
+// runOf returns the message that the next run publishes. Its last attribute is the due time.
+func (s *storedSchedule) runOf(m Message, due int64) Message {
 	m.ID = NewMessageID()
 	m.TTL = s.ttl
 	m.ExpiresAt = 0
@@ -155,8 +160,12 @@ func (s *storedSchedule) runOf(m Message) Message {
 	} else {
 		m.DedupID = m.ID.String()
 	}
-	m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), func(a Attribute) bool { return a.Name == ScheduleHeader })
-	m.Attributes = append(m.Attributes, Attribute{Name: ScheduleHeader, Value: []byte(s.Name)})
+	m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), func(a Attribute) bool {
+		return a.Name == ScheduleHeader || a.Name == DueTimeHeader
+	})
+	m.Attributes = append(m.Attributes,
+		Attribute{Name: ScheduleHeader, Value: []byte(s.Name)},
+		Attribute{Name: DueTimeHeader, Type: "Number.long", Value: strconv.AppendInt(nil, due, 10)})
 	return m
 }
 
@@ -242,7 +251,7 @@ func (c *Client) prepareSchedule(s Schedule, m Message) (_ txOp, trace publishTr
 	if err != nil {
 		return txOp{}, trace, err
 	}
-	if err := checkMessage(new(stored.runOf(m)), cfg); err != nil {
+	if err := checkMessage(new(stored.runOf(m, due)), cfg); err != nil {
 		return txOp{}, trace, err
 	}
 	name := c.repeatQueueName()
@@ -268,6 +277,9 @@ func (c *Client) checkScheduleTarget(s *Schedule) error {
 		return errScheduleShard
 	}
 	if _, err := c.engine.targetConfig(s); err != nil {
+		return err
+	}
+	if err := c.engine.checkDialect(s); err != nil {
 		return err
 	}
 	return c.engine.RequireFormat()
@@ -354,7 +366,7 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 	if denied {
 		after += minDeniedGap.Milliseconds() - 1
 	} else {
-		err = stored.addRun(tx, m)
+		err = stored.addRun(tx, m, int64(d.Receipt.Ref.Place.N))
 	}
 	if err == nil {
 		err = stored.commitSuccessor(tx, queue, d, m, after)
@@ -388,18 +400,21 @@ func (s *Schedule) validateRun(creator *Client, run Message) error {
 }
 
 // addRun adds the next run to the empty transaction tx.
-func (s *storedSchedule) addRun(tx *Tx, m Message) error {
-	run := s.runOf(m)
+func (s *storedSchedule) addRun(tx *Tx, m Message, due int64) error {
+	cfg, err := tx.client.engine.targetConfig(&s.Schedule)
+	if err != nil {
+		return withDestination(err, "queue", s.Queue)
+	}
+	run := s.runOf(m, due)
+	if errors.Is(checkMessage(&run, cfg), ErrTooLarge) { // v0.2.0 accepted schedules that leave no room for the due time
+		run.Attributes = run.Attributes[:len(run.Attributes)-1]
+	}
 	if err := s.validateRun(tx.client, run); err != nil {
 		return err
 	}
 	if s.Topic != "" {
 		tx.copies++
 		return tx.add(txOp{topic: new(s.topicPublish(run))}, 1)
-	}
-	cfg, err := tx.client.engine.targetConfig(&s.Schedule)
-	if err != nil {
-		return withDestination(err, "queue", s.Queue)
 	}
 	if cfg.Kind != settings.KindFIFO && cfg.Forwarding.Empty() {
 		run.DedupID = ""

@@ -4,13 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
-	_ "time/tzdata" // every node must know a schedule's zone, even in a container that has no zone files
-
-	"github.com/netresearch/go-cron"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/cronexpr"
 )
 
 const (
@@ -19,55 +16,41 @@ const (
 	minRepeatedReset = 3 * time.Hour
 )
 
-var errUnknownZone = fmt.Errorf("%w: unknown time zone", ErrInvalidArgument)
+// cronSchedule finds the times of a cron expression.
+type cronSchedule struct{ *cronexpr.Expression }
 
-// cronSchedule is a parsed cron expression and its time zone.
-type cronSchedule struct {
-	fields    cron.Schedule // gets the readings of the local clock as times in UTC
-	zone      *time.Location
-	everyHour bool // the hour is "*", so the schedule continues through a repeated hour
-}
-
-// parseCron parses five fields. They may follow CRON_TZ=ZONE if the zone argument is empty.
-func parseCron(expression, zone string) (*cronSchedule, error) {
-	invalid := func(reason any) error {
-		return fmt.Errorf("%w: invalid cron expression %.100q: %.200v", ErrInvalidArgument, expression, reason)
-	}
-	if len(expression) > cron.MaxSpecLength {
-		return nil, invalid("it is too long")
-	}
-	fields := strings.Fields(expression)
-	if len(fields) > 0 && strings.HasPrefix(fields[0], "CRON_TZ=") {
-		if zone != "" {
-			return nil, invalid("the time zone is given twice")
-		}
-		zone = strings.TrimPrefix(fields[0], "CRON_TZ=")
-		fields = fields[1:]
-	}
-	if len(fields) != 5 {
-		return nil, invalid("use five fields: minute, hour, day of month, month and day of week")
-	}
-	location, err := time.LoadLocation(zone)
-	if err != nil || location == time.Local { // the nodes' own zones may differ
-		return nil, fmt.Errorf("%w %.100q: use a name such as Europe/Berlin", errUnknownZone, zone)
-	}
-	parser := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom)
-	parsed, err := parser.Parse("CRON_TZ=UTC " + strings.Join(fields, " "))
-	if err != nil && strings.Contains(err.Error(), " option") { // the library's advice is for programmers
-		return nil, invalid("the extensions L, W and # are not supported")
-	}
+func (s *Schedule) parseCron() (*cronSchedule, error) {
+	expression, err := cronexpr.Parse(s.Cron, s.Zone, s.Dialect)
 	if err != nil {
-		return nil, invalid(err)
+		return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 	}
-	return &cronSchedule{fields: parsed, zone: location, everyHour: fields[1] == "*"}, nil
+	return &cronSchedule{expression}, nil
 }
 
-// checkGaps returns an error unless the schedule runs at least once a year. Two runs are enough to tell, because only
-// February 29 is not in every year.
+// NextRuns returns the times of a cron schedule's first n runs after the given time, in the schedule's zone.
+func (s *Schedule) NextRuns(after time.Time, n int) (runs []time.Time, _ error) {
+	c, err := s.parseCron()
+	if err != nil {
+		return nil, err
+	}
+	for range n {
+		after = c.next(after, after)
+		runs = append(runs, after.In(c.Zone))
+	}
+	return runs, nil
+}
+
+// checkGaps returns an error unless one of the schedule's dates is in every year. Two runs are enough to tell, because only
+// February 29 is not.
 func (c *cronSchedule) checkGaps(now time.Time) error {
 	first := c.next(now, now)
 	if first.IsZero() {
 		return errors.New("it never matches")
+	}
+	if !c.Fields.DowOrDom { // a date on a given day of the week, such as Friday the 13th, may skip years
+		anyWeekday := *c.Fields
+		anyWeekday.Dow = 1<<7 - 1
+		c = &cronSchedule{&cronexpr.Expression{Fields: &anyWeekday, Zone: c.Zone}}
 	}
 	if second := c.next(first, first); second.IsZero() || second.Sub(first) > maxCronGap {
 		return errors.New("its runs are more than a year apart")
@@ -81,11 +64,12 @@ func (c *cronSchedule) checkGaps(now time.Time) error {
 // local clock, and next finds the first moment at which that clock shows the result or a later time.
 func (c *cronSchedule) next(due, now time.Time) time.Time {
 	from := c.reading(now)
-	if !c.everyHour && c.reading(due).After(from) { // the clocks have been set back
+	if !c.Wildcard && c.reading(due).After(from) { // the clocks have been set back
 		from = c.reading(due)
 	}
-	want := c.fields.Next(from)
-	for t := now; !want.IsZero(); {
+	want := c.Fields.Next(from)
+	limit := now.AddDate(cronexpr.SearchYears, 0, 0) // the clocks may skip every run
+	for t := now; !want.IsZero() && t.Before(limit); {
 		at := t.Add(want.Sub(c.reading(t)))
 		end := c.offsetEnd(t)
 		switch {
@@ -93,8 +77,8 @@ func (c *cronSchedule) next(due, now time.Time) time.Time {
 			return t
 		case end.IsZero() || at.Before(end):
 			return at
-		case c.everyHour:
-			want = c.fields.Next(c.reading(end).Add(-time.Second))
+		case c.Wildcard:
+			want = c.Fields.Next(c.reading(end).Add(-time.Second))
 		}
 		t = end
 	}
@@ -103,13 +87,13 @@ func (c *cronSchedule) next(due, now time.Time) time.Time {
 
 // reading returns what the local clock shows at t, as a time in UTC.
 func (c *cronSchedule) reading(t time.Time) time.Time {
-	_, seconds := t.In(c.zone).Zone()
+	_, seconds := t.In(c.Zone).Zone()
 	return t.Add(time.Duration(seconds) * time.Second).UTC()
 }
 
 // offsetEnd returns a later time until which the zone keeps the offset that it has at t, or the zero time for forever.
 func (c *cronSchedule) offsetEnd(t time.Time) time.Time {
-	_, end := t.In(c.zone).ZoneBounds()
+	_, end := t.In(c.Zone).ZoneBounds()
 	if !end.IsZero() && !end.After(t) { // beyond a zone's listed changes, Go ends a leap year a day early
 		return t.Add(24 * time.Hour)
 	}
@@ -124,7 +108,7 @@ func (s *Schedule) nextRun(due, now int64) (int64, error) {
 		period := ceilMS(s.Period)
 		return due + ((now-due)/period+1)*period, nil
 	}
-	c, err := parseCron(s.Cron, s.Zone)
+	c, err := s.parseCron()
 	if err != nil {
 		return 0, err
 	}
@@ -143,11 +127,11 @@ func (r *rewind) dueAfterRewind(rec []byte, due int64) int64 {
 		return r.deadline(due)
 	}
 	s, _, ok := decodeSchedule(&stored)
-	c, err := parseCron(s.Cron, s.Zone)
+	c, err := s.parseCron()
 	switch {
 	case !ok || err != nil:
 		return r.deadline(due)
-	case !c.everyHour && r.from-r.to < minRepeatedReset.Milliseconds():
+	case !c.Wildcard && r.from-r.to < minRepeatedReset.Milliseconds():
 		return due
 	}
 	next, _ := s.nextRun(r.to, r.to)

@@ -55,11 +55,12 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 		var current any
 		err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(p *Peeked, old *storedSchedule, m Message) error {
 			current = old.named(p, m)
-			if old.Queue != s.Queue || old.Topic != s.Topic || old.Zone != s.Zone || old.Cron != s.Cron {
+			if old.Queue != s.Queue || old.Topic != s.Topic || old.Zone != s.Zone || old.Cron != s.Cron ||
+				old.Dialect != s.Dialect {
 				c.engine.noteRun(op.queue, old, nil) // the delayed run is replaced
 			}
 			op.schedule.replaces = true
-			if s.Cron != "" && old.Cron == s.Cron && old.Zone == s.Zone {
+			if s.Cron != "" && old.Cron == s.Cron && old.Zone == s.Zone && old.Dialect == s.Dialect {
 				op.schedule.due = int64(p.Place.N)
 			}
 			return tx.Settle(op.queue, Settlement{Receipt: p.Receipt, Action: SettleDelete})

@@ -13,12 +13,22 @@ import (
 // checkUpgraded implements core.Options.CheckUpgraded. It relies on gossip rather than on the nodes' statuses, because gossip
 // covers all shards, and knows every node of a new cluster before the first primary is elected.
 func (m *membership) checkUpgraded() error {
+	return checkFeature(peers.Format8, slices.Concat(m.brokers(), m.meta.get().logMembers()), m.currentMembers())
+}
+
+// checkDialects implements core.Options.CheckDialects. It requires no node to be running, because nothing records that the
+// upgrade has ended, and any later outage of a node would then refuse schedules.
+func (m *membership) checkDialects() error {
+	return checkFeature(peers.CronDialects, nil, m.currentMembers())
+}
+
+// currentMembers returns the nodes of all shards that gossip knows, except those that have been removed.
+func (m *membership) currentMembers() []gossip.Member {
 	all, _ := m.gossip.WatchAll()
-	members := slices.DeleteFunc(slices.Clone(all), func(p gossip.Member) bool {
+	return slices.DeleteFunc(slices.Clone(all), func(p gossip.Member) bool {
 		removedHere := p.Node.Shard == m.opts.Shard && m.removed(p)
 		return p.Node.Name == "" || removedHere || removalAnnounced(p, all) || m.forgotten(p)
 	})
-	return checkFeature(peers.Format8, slices.Concat(m.brokers(), m.meta.get().logMembers()), members)
 }
 
 // checkFeature returns an error that names the nodes that may lack f. The required nodes must be running, because they

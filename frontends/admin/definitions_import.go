@@ -93,6 +93,7 @@ func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, err
 	if err := im.importPlugins(ctx, true); err != nil {
 		return nil, err
 	}
+	im.warnOfMissingSNSTopics()
 	if err := im.planAccess(); err != nil {
 		return nil, err
 	}

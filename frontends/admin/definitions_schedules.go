@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,8 @@ func (a *backend) exportSchedules(ctx context.Context) (named []adminapi.Schedul
 			continue
 		}
 		named = append(named, adminapi.ScheduleDefinition{Name: s.Name, ScheduleRequest: adminapi.ScheduleRequest{
-			Cron: s.Cron, Zone: s.Zone, Queue: s.Queue, Topic: s.Topic, Message: apiNewMessage(s.Message),
+			Cron: s.Cron, Dialect: s.Dialect, Zone: s.Zone,
+			Queue: s.Queue, Topic: s.Topic, Message: apiNewMessage(s.Message),
 		}})
 	}
 	return named, err
@@ -59,6 +61,7 @@ func (im *queueImport) planSchedules(ctx context.Context, list []adminapi.Schedu
 func (im *queueImport) planSchedule(
 	ctx context.Context, pointer string, d adminapi.ScheduleDefinition, old *adminapi.ScheduleDefinition,
 ) error {
+	d.Dialect = importedDialect(&d.ScheduleRequest, cmp.Or(old, &d).Dialect)
 	s, m, err := im.coreSchedule(d)
 	if err != nil {
 		return err

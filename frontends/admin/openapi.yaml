@@ -3455,11 +3455,33 @@ components:
       required:
       - user
       type: object
+    SavedSchedule:
+      description: SavedSchedule describes a schedule that has just been stored.
+      properties:
+        dialect:
+          description: Absent if the schedule keeps the rules of v0.2.0.
+          type: string
+        replaced:
+          description: A schedule with that name existed.
+          type: boolean
+        runs:
+          description: The next three, with the offset of the schedule's zone.
+          items:
+            format: date-time
+            type: string
+          type: array
+      required:
+      - replaced
+      - runs
+      type: object
     Schedule:
       description: A message that the broker sends repeatedly.
       properties:
         cron:
           description: Absent if the schedule has a period.
+          type: string
+        dialect:
+          description: Crontab or activemq; absent for a period, and for the rules of v0.2.0.
           type: string
         error:
           description: Why that run is overdue; the broker keeps trying.
@@ -3499,8 +3521,14 @@ components:
       description: A named schedule.
       properties:
         cron:
-          description: "Five fields: minute, hour, day of the month, month and day of the week."
+          description: "Five fields: minute, hour, day of the month, month and day of the week. Alternatively, a shorthand such as @daily."
           minLength: 1
+          type: string
+        dialect:
+          description: The rules by which cron is read. The default is crontab, but a replacement with the same expression keeps its rules. In a definitions file, a schedule without a dialect has the times that it had in v0.2.0.
+          enum:
+          - crontab
+          - activemq
           type: string
         message:
           $ref: "#/components/schemas/NewMessage"
@@ -3537,8 +3565,15 @@ components:
       description: When and where to send a message. Set either queue or topic. The message cannot have a delay or a deduplication ID.
       properties:
         cron:
-          description: "Five fields: minute, hour, day of the month, month and day of the week."
+          description: "Five fields: minute, hour, day of the month, month and day of the week. Alternatively, a shorthand such as @daily."
           minLength: 1
+          type: string
+        dialect:
+          description: The rules by which cron is read. The default is crontab, but a replacement with the same expression keeps its rules. In a definitions file, a schedule without a dialect has the times that it had in v0.2.0.
+          enum:
+          - crontab
+          - activemq
+          nullable: true
           type: string
         message:
           $ref: "#/components/schemas/NewMessage"
@@ -8179,6 +8214,11 @@ paths:
         schema:
           pattern: ^[0-9]+$
           type: string
+      - description: Respond with the status 200 and the next runs.
+        in: query
+        name: describe
+        schema:
+          type: boolean
       - description: "The value of {name}, if the path has - in its place."
         in: query
         name: path_name
@@ -8197,6 +8237,12 @@ paths:
               $ref: "#/components/schemas/ScheduleRequest"
         required: true
       responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SavedSchedule"
+          description: The schedule was stored, and describe is set.
         "204":
           description: The schedule was stored.
         "400":

@@ -16,6 +16,9 @@ import (
 // maxSchedules limits a page of schedules.
 const maxSchedules = 1000
 
+// describedRuns is enough runs to show an operator how the broker has read an expression.
+const describedRuns = 3
+
 func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.ScheduleList, _ error) {
 	p, err := newPager[adminapi.Schedule](r, maxSchedules, "name", "next")
 	if err != nil {
@@ -53,7 +56,7 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 // apiSchedule converts a schedule, without its version.
 func apiSchedule(s core.NamedSchedule, withMessage bool) adminapi.Schedule {
 	out := adminapi.Schedule{
-		Name: s.Name, Cron: s.Cron, Zone: s.Zone, Period: adminapi.Duration(s.Period),
+		Name: s.Name, Cron: s.Cron, Dialect: s.Dialect, Zone: s.Zone, Period: adminapi.Duration(s.Period),
 		Queue: s.Queue, Topic: s.Topic, Next: fromMillis(s.Next), User: s.User,
 	}
 	if withMessage && !s.ByClient {
@@ -79,16 +82,31 @@ func shortenSchedules(p *pager[adminapi.Schedule]) {
 }
 
 func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (adminapi.None, error) {
+	describe, err := queryFlag(r, "describe")
+	if err == nil && req.Dialect == "" {
+		req.Dialect, err = a.engine.DialectFor(r.Context(), r.PathValue("name"), req.Cron)
+	}
+	if err != nil {
+		return nil, err
+	}
 	s, m, err := a.coreSchedule(adminapi.ScheduleDefinition{Name: r.PathValue("name"), ScheduleRequest: req})
 	if err != nil {
+		return nil, err
+	}
+	if err := a.checkSNSTopic(s.Topic); err != nil {
 		return nil, err
 	}
 	cond, err := parseCondition(r, "schedule", s.Name)
 	if err != nil {
 		return nil, err
 	}
-	_, err = cond.client(a.clientFor(r)).PutSchedule(r.Context(), s, m)
-	return nil, withQueueName(err, s.Queue)
+	created, err := cond.client(a.clientFor(r)).PutSchedule(r.Context(), s, m)
+	if err != nil || !describe {
+		return nil, withQueueName(err, s.Queue)
+	}
+	runs, err := s.NextRuns(fromMillis(a.engine.Now()), describedRuns)
+	callerOf(r).alternative = adminapi.SavedSchedule{Replaced: !created, Dialect: s.Dialect, Runs: runs}
+	return nil, err
 }
 
 func (a *backend) deleteSchedule(r *http.Request) (adminapi.None, error) {
@@ -120,7 +138,7 @@ func (a *backend) coreSchedule(d adminapi.ScheduleDefinition) (s core.Schedule, 
 		return s, m, fmt.Errorf("%w: a schedule cannot send to the internal queue %.300q",
 			core.ErrInvalidArgument, d.Queue)
 	}
-	s = core.Schedule{Name: d.Name, Cron: d.Cron, Zone: d.Zone, Queue: d.Queue, Topic: d.Topic}
+	s = core.Schedule{Name: d.Name, Cron: d.Cron, Dialect: d.Dialect, Zone: d.Zone, Queue: d.Queue, Topic: d.Topic}
 	if err := core.CheckSchedule(s); err != nil {
 		return s, m, withHint(err, match.TopicHint(d.Topic))
 	}

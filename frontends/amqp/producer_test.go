@@ -189,6 +189,9 @@ func TestScheduleRunsUntilItIsRemoved(t *testing.T) {
 
 	runs := c.expect(c.consume("q", 12), strings.Fields(strings.Repeat("m ", 12))...)
 	job := string(runs[11].Section(wire.TypeApplicationProperties).Lookup("scheduledJobId").Content())
+	if due := runs[11].Section(wire.TypeApplicationProperties).Lookup("scheduledDueTime"); len(due.Content()) != 8 {
+		t.Errorf("got the due time %v, want a long", due)
+	}
 	management := c.attach(amqptest.Sender("topic://ActiveMQ.Scheduler.Management"))
 	c.sendOn(management, nil, text(wire.TypeApplicationProperties, "AMQ_SCHEDULER_ACTION", "REMOVE", "scheduledJobId", job))
 	wantSchedules(1)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/cronexpr"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -162,6 +163,11 @@ func (c *Conn) stageSchedule(tx *core.Tx, o *Outgoing, t Target, job core.Messag
 	}
 	if r.cron == "" {
 		s.Period = max(r.period, time.Millisecond)
+	} else {
+		s.Dialect = core.DialectActiveMQ
+		if !cronexpr.NamesZone(r.cron) {
+			s.Zone = c.server.options.Host.Protocols.ScheduleZone
+		}
 	}
 	err := tx.AddSchedule(s, p.Messages[0])
 	if !r.needsSchedule() && errmatch.Any(err, core.ErrCrossShard, core.ErrUpgradePending) {

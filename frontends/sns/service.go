@@ -76,6 +76,9 @@ func (s *service) topic(name string) *topic {
 	return t
 }
 
+// HasTopic reports whether a topic exists. The admin API checks the destination of a schedule with it.
+func (s *service) HasTopic(name string) bool { return s.topic(name) != nil }
+
 // search returns the position of a subscription ID in t.subscriptions, and whether it is there.
 func (t *topic) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(t.subscriptions, id, func(s *subscription, id string) int {

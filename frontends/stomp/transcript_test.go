@@ -282,6 +282,8 @@ func setOption(t *testing.T, p *Plugin, buffer *configs.Queue, a datadriven.CmdA
 		p.host = plugintest.NewHost(passwordAuth{})
 	case "populate-user-id":
 		p.host.Protocols.PopulateUserID = true
+	case "schedule-zone":
+		p.host.Protocols.ScheduleZone = a.Vals[0]
 	case "nack-dead":
 		p.config.Nack = "dead-letter"
 	default:

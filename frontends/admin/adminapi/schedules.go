@@ -30,11 +30,15 @@ var PutSchedule = Operation[ScheduleRequest, None]{
 	Method: "PUT", Path: "/api/v1/schedules/{name}",
 	Role: RoleOperator, Action: "schedule.put",
 	ID: "putSchedule", Tag: "schedules",
-	Summary:    "Create or replace a schedule",
-	Parameters: []Parameter{scheduleName, ifVersion},
-	Example:    `{"cron": "30 2 * * *", "zone": "Europe/Berlin", "queue": "orders", "message": {"body": "report"}}`,
-	Result:     "The schedule was stored.",
-	Errors:     []int{404, 409, 422, 429, 507},
+	Summary: "Create or replace a schedule",
+	Parameters: []Parameter{
+		scheduleName, ifVersion,
+		{Name: "describe", Type: "boolean", Description: "Respond with the status 200 and the next runs."},
+	},
+	Alternative: &Response{Status: 200, Result: "The schedule was stored, and describe is set.", Body: SavedSchedule{}},
+	Example:     `{"cron": "30 2 * * *", "zone": "Europe/Berlin", "queue": "orders", "message": {"body": "report"}}`,
+	Result:      "The schedule was stored.",
+	Errors:      []int{404, 409, 422, 429, 507},
 }
 
 var DeleteSchedule = Operation[None, None]{
@@ -53,13 +57,23 @@ var DeleteSchedule = Operation[None, None]{
 //
 //openapi:request
 type ScheduleRequest struct {
-	// Five fields: minute, hour, day of the month, month and day of the week.
+	// Five fields: minute, hour, day of the month, month and day of the week. Alternatively, a shorthand such as @daily.
 	Cron string `json:"cron" schema:"minLength: 1"`
+	// The rules by which cron is read. The default is crontab, but a replacement with the same expression keeps its rules.
+	// In a definitions file, a schedule without a dialect has the times that it had in v0.2.0.
+	Dialect string `json:"dialect,omitempty" schema:"enum: [crontab, activemq]"`
 	// IANA time zone, such as Europe/Berlin. The default is UTC.
 	Zone    string     `json:"zone,omitempty"`
 	Queue   string     `json:"queue,omitempty"`
 	Topic   string     `json:"topic,omitempty"`
 	Message NewMessage `json:"message" schema:"required: false"`
+}
+
+// SavedSchedule describes a schedule that has just been stored.
+type SavedSchedule struct {
+	Replaced bool        `json:"replaced"`          // a schedule with that name existed
+	Dialect  string      `json:"dialect,omitempty"` // absent if the schedule keeps the rules of v0.2.0
+	Runs     []time.Time `json:"runs"`              // the next three, with the offset of the schedule's zone
 }
 
 // ScheduleDefinition is a named schedule.
@@ -70,10 +84,11 @@ type ScheduleDefinition struct {
 
 // Schedule is a message that the broker sends repeatedly.
 type Schedule struct {
-	Name    string      `json:"name"`            // for a client's schedule, the job ID
-	Cron    string      `json:"cron,omitempty"`  // absent if the schedule has a period
-	Zone    string      `json:"zone,omitempty"`  // absent for UTC
-	Period  Duration    `json:"period,omitzero"` // only a client's schedule can have one
+	Name    string      `json:"name"`              // for a client's schedule, the job ID
+	Cron    string      `json:"cron,omitempty"`    // absent if the schedule has a period
+	Dialect string      `json:"dialect,omitempty"` // crontab or activemq; absent for a period, and for the rules of v0.2.0
+	Zone    string      `json:"zone,omitempty"`    // absent for UTC
+	Period  Duration    `json:"period,omitzero"`   // only a client's schedule can have one
 	Queue   string      `json:"queue,omitempty"`
 	Topic   string      `json:"topic,omitempty"`
 	Next    time.Time   `json:"next"`            // when the next run is due

@@ -129,8 +129,11 @@ func (c *converter) reportDefaults() {
 // scheduler reports how delays differ, with or without schedulerSupport.
 func (c *converter) scheduler() {
 	if c.broker.flag("schedulerSupport", false) {
-		c.broker.attribute("schedulerSupport").note(notes.NotNeeded,
-			"schedulerSupport of broker: delays, repeats and cron schedules always work")
+		c.broker.attribute("schedulerSupport").note(notes.Changed,
+			"schedulerSupport of broker: ActiveMQ reads cron expressions in its host's time zone, and LeaseMQ in UTC; "+
+				"if clients send AMQ_SCHEDULED_CRON, set schedule_zone in broker.yaml to that zone, such as Europe/Berlin")
+		c.broker.attribute("schedulerSupport").note(notes.NotSupported,
+			"schedulerSupport of broker: AMQ_SCHEDULED_CRON together with a delay, a period or a repeat count is refused")
 	} else {
 		c.broker.note(notes.Changed,
 			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")

@@ -176,7 +176,7 @@ var explanations = []explanation{
 		"use the console, the REST API, metrics or Jolokia reads instead of JMX",
 		"useJmx managementContext",
 	},
-	{notes.NotNeeded, "delays, repeats and cron schedules always work", "schedulerDirectory jobSchedulerUsage"},
+	{notes.NotNeeded, "LeaseMQ keeps scheduled messages in its store", "schedulerDirectory jobSchedulerUsage"},
 	{
 		notes.NotNeeded,
 		"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",

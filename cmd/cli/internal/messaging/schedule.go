@@ -2,6 +2,9 @@ package messaging
 
 import (
 	"cmp"
+	"context"
+	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -67,14 +70,15 @@ func newScheduleAddCommand(std command.Streams, c *command.Client) *cobra.Comman
 	cmd := &cobra.Command{
 		Use:   "add NAME [BODY|-]",
 		Short: "Create or replace a schedule",
-		Long:  "Needs --cron, and either --queue or --topic. Reads the body like 'broker pub'.",
+		Long:  "Needs --cron, and either --queue or --topic. Reads the body like 'broker pub', and prints the next runs.",
 		Args:  cobra.RangeArgs(1, 2),
 	}
 	var message messageFlags
 	message.addTo(cmd)
 	var req adminapi.ScheduleRequest
 	f := cmd.Flags()
-	f.StringVar(&req.Cron, "cron", "", "cron `EXPRESSION`: minute, hour, day of the month, month and day of the week")
+	f.StringVar(&req.Cron, "cron", "",
+		"`EXPRESSION` as in a crontab: minute, hour, day of the month, month and day of the week")
 	f.StringVar(&req.Zone, "zone", "", "time `ZONE`, such as Europe/Berlin (default: UTC)")
 	f.StringVar(&req.Queue, "queue", "", "send to this `QUEUE`")
 	f.StringVar(&req.Topic, "topic", "", "publish to this `TOPIC`")
@@ -94,12 +98,42 @@ func newScheduleAddCommand(std command.Streams, c *command.Client) *cobra.Comman
 			return err
 		}
 		req.Message = message.with(body)
-		if err := command.Call(cmd.Context(), c, command.At(adminapi.PutSchedule, args[0]), req, nil); err != nil {
+		saved, err := saveSchedule(cmd.Context(), c, args[0], req)
+		if err != nil {
 			return err
 		}
 		command.Warn(std.Err, match.TopicHint(req.Topic))
-		command.PrintEscaped(std.Err, "saved schedule %s\n", args[0])
+		printSavedSchedule(std.Err, args[0], saved)
 		return nil
 	})
 	return cmd
+}
+
+// saveSchedule stores a schedule. The description is empty if the broker runs v0.2.0.
+func saveSchedule(
+	ctx context.Context, c *command.Client, name string, req adminapi.ScheduleRequest,
+) (saved adminapi.SavedSchedule, _ error) {
+	put := command.At(adminapi.PutSchedule, name)
+	described := adminapi.Operation[adminapi.ScheduleRequest, adminapi.SavedSchedule](put)
+	err := command.Call(ctx, c, command.With(described, "describe", "true"), req, &saved)
+	if err != nil && strings.Contains(err.Error(), `unknown query parameter "describe"`) {
+		err = command.Call(ctx, c, put, req, nil)
+	}
+	return saved, err
+}
+
+func printSavedSchedule(w io.Writer, name string, saved adminapi.SavedSchedule) {
+	verb := "saved"
+	if saved.Replaced {
+		verb = "replaced"
+	}
+	command.PrintEscaped(w, "%s schedule %s\n", verb, name)
+	if saved.Replaced && saved.Dialect == "" {
+		command.Warn(w, "the unchanged expression keeps the rules of v0.2.0; for those of a crontab, remove the schedule first")
+	}
+	label := "next runs:"
+	for _, at := range saved.Runs {
+		command.PrintEscaped(w, "%-10s %s\n", label, at.Format("Mon "+time.RFC3339))
+		label = ""
+	}
 }

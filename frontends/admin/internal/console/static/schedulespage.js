@@ -25,7 +25,7 @@ export function schedulesPage(_, query, { refresh }) {
 function scheduleRow(s, refresh) {
   const next = el('span');
   const delayed = s.error && el('p', { class: 'warning bad' }, `Overdue: ${s.error}.`);
-  const when = s.cron ? [el('code', {}, s.cron), ' ', s.zone || 'UTC'] : `every ${s.period}`;
+  const when = s.cron ? [el('code', {}, s.cron), ' ', s.zone || (s.cron.includes('TZ=') ? '' : 'UTC')] : `every ${s.period}`;
   const editable = !!s.message; // a client's schedule has no message here
   const r = row([
     s.name, when, s.queue ? queueLink(s.queue) : ['topic ', el('code', {}, s.topic)], el('div', {}, next, delayed || ''), s.user ?? '',
