@@ -129,7 +129,7 @@ func (r *rewind) add(edits ...change.Edit) bool {
 // deadline returns the corrected form of a deadline that is later than r.to.
 func (r *rewind) deadline(at int64) int64 { return r.to + max(at-r.from, 0) }
 
-func (r *rewind) queue(qid QID, _ *record.Queue, st record.QueueState) error {
+func (r *rewind) queue(qid QID, q *record.Queue, st record.QueueState) error {
 	if st.OldestAt > r.to || st.DueCursor >= uint64(r.to) {
 		// A new delayed message that is due before the cursor would never be read.
 		st.OldestAt = min(st.OldestAt, r.to)
@@ -143,7 +143,8 @@ func (r *rewind) queue(qid QID, _ *record.Queue, st record.QueueState) error {
 	if err := r.skipDamage(r.store.States(Ref{QID: qid}, r.deliveryRecord)); err != nil {
 		return err
 	}
-	if err := r.skipDamage(record.WalkMessages(r.store, qid, r.message)); err != nil {
+	correct := func(ref Ref, rec []byte) bool { return r.message(q.Name, ref, rec) }
+	if err := r.skipDamage(record.WalkMessages(r.store, qid, correct)); err != nil {
 		return err
 	}
 	lane := func(p Place, value []byte) bool { return r.lane(Ref{QID: qid, Place: p}, value) }
@@ -194,25 +195,27 @@ func (r *rewind) deliveryRecord(ref Ref, st MessageState) bool {
 	return r.add(change.Edit{Kind: change.EditPutState, Ref: ref, State: st})
 }
 
-func (r *rewind) message(ref Ref, rec []byte) bool {
+func (r *rewind) message(queue string, ref Ref, rec []byte) bool {
 	if rec = r.correct(rec); rec == nil {
 		return true
 	}
 	next := ref
+	var edits []change.Edit
 	if ref.Place.Kind == PlaceDelayed {
 		_, received, err := r.store.State(ref)
+		if err == nil && !received { // a receipt names the due time
+			next.Place.N = uint64(r.dueAfterRewind(rec, int64(ref.Place.N)))
+			edits, err = rescheduleJob(r.store, queue, rec, next)
+		}
 		if err := r.skipDamage(err); r.err == nil {
 			r.err = err
 		}
-		if err == nil && !received { // a receipt names the due time
-			next.Place.N = uint64(r.dueAfterRewind(rec, int64(ref.Place.N)))
-		}
 	}
 	// A message must not be overwritten, because its deletion removes only one version.
-	return r.add(
+	return r.add(append(edits,
 		change.Edit{Kind: change.EditDropMessage, Ref: ref},
 		change.Edit{Kind: change.EditPutMessage, Ref: next, Value: rec},
-	)
+	)...)
 }
 
 func (r *rewind) retained() error {

@@ -141,6 +141,7 @@ func (q *queue) endIncarnationLocked(batch *commit.Batch, c *Client) commit.Reap
 	if isHistory {
 		q.engine.bodies.EraseUnused(batch) // the bodies of entries that have aged out
 	}
+	q.engine.jobs.wakeSweep()
 	task := q.journal.EndIncarnation(batch)
 	task.Erase = c.principal.Operator || isHistory || q.history.Load() != nil
 	return task

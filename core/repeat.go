@@ -187,6 +187,9 @@ func (l *queueOpsList) addSchedule(q *queue, m *Message, op *scheduleOp, now int
 	if op.replaces {
 		d.from = fromSchedule
 	}
+	if m.Job || isRepeatQueue(q.name) {
+		d.job = q.engine.jobs.describeRecord(q.name, d.rec)
+	}
 	p := l.partFor(q)
 	p.pending = append(p.pending, d)
 	return l.chargeBytes(len(d.rec))
@@ -266,11 +269,7 @@ func (c *Client) checkScheduleTarget(s *Schedule) error {
 	if c.ReservedQueue(s.Queue) || strings.HasPrefix(s.Topic, replyTopicPrefix) {
 		return fmt.Errorf("%w: a schedule cannot send to a temporary or internal destination", ErrInvalidArgument)
 	}
-	permission := OnQueue(access.Write, s.Queue)
-	if s.Topic != "" {
-		permission = OnTopic(access.Write, s.Topic)
-	}
-	if err := c.Authorize(permission); err != nil {
+	if err := c.Authorize(Target{Queue: s.Queue, Topic: s.Topic}.writePermission()); err != nil {
 		return err
 	}
 	if c.engine.shard != HomeShard {
@@ -367,6 +366,9 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 		after += minDeniedGap.Milliseconds() - 1
 	} else {
 		err = stored.addRun(tx, m, int64(d.Receipt.Ref.Place.N))
+	}
+	if err == nil && stored.by != nil {
+		err = (&jobEntry{id: stored.jobID(), ref: d.Receipt.Ref}).dropIn(tx)
 	}
 	if err == nil {
 		err = stored.commitSuccessor(tx, queue, d, m, after)

@@ -37,13 +37,18 @@ func (e *Engine) replaceSender(queue string, old *Peeked, replace func(access.Us
 	if m == nil {
 		return nil
 	}
+	job, err := readJobEntry(e.store, jobIDOf(queue, &old.Stored), old.Seq)
+	if err != nil {
+		return err
+	}
+	m.Job = job != nil
 	m.Internal = true
 	tx := e.broker.Begin()
 	tx.sends++
 	tx.alreadyStored = true
 	successor := txOp{queue: queue, msg: m, schedule: &scheduleOp{due: int64(old.Place.N), replaces: true}}
 	deletion := Settlement{Receipt: old.Receipt, Action: SettleDelete}
-	err := tx.add(successor, 1)
+	err = tx.add(successor, 1)
 	if err == nil {
 		err = settleAndCommit(tx, queue, deletion)
 	}

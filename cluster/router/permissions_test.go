@@ -194,6 +194,13 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 			return errors.Is(errorOf(c.Subscribe(core.Subscription{Topic: "a", Queue: "on0"}, nil)), core.ErrInvalidTopic)
 		},
 
+		// Methods that check the destination of each job that they find, unless it is the user's own.
+		"RemoveJob":  func() bool { return onHome(c.RemoveJob(ctx, "ID:1"), nil) },
+		"RemoveJobs": func() bool { return onHome(c.RemoveJobs(ctx, core.AllJobs()), nil) },
+		"VisitJobs": func() bool {
+			return onHome(c.VisitJobs(ctx, core.AllJobs(), func(core.Job) error { return core.ErrForbidden }), nil)
+		},
+
 		// Methods that reach only the user's own schedules.
 		"RemoveSchedule":  func() bool { return onHome(c.RemoveSchedule(ctx, "s"), core.ErrNoSchedule) },
 		"RemoveSchedules": func() bool { return onHome(c.RemoveSchedules(ctx), nil) },

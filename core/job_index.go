@@ -1,0 +1,355 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/commit"
+	"github.com/leasemq/broker/core/internal/flow"
+	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/paced"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+const (
+	// jobRecordPrefix starts the name of a job's record. The layout is in storage/FORMAT.md.
+	jobRecordPrefix = clientRecordPrefix + "$jobs/"
+	sweepBatch      = 4096 // records that a sweep or a backfill changes in one commit
+
+	// The pause after a sweep grows with the records that it kept, so that reading them takes little processor time.
+	minSweepPause    = time.Minute
+	sweepPausePerJob = time.Millisecond
+	// maxSweepIdle limits how long a record outlives a message that has expired or was erased before it was due.
+	maxSweepIdle = time.Hour
+)
+
+// jobEntry is the record that leads from a job's ID to its stored message.
+type jobEntry struct {
+	id     string
+	holder string // the queue that stores the message
+	ref    Ref
+	// queue or topic is the destination if holder is one of the scheduler's queues.
+	queue, topic string
+	user         string // the sender
+	unattributed bool   // the sender is unknown
+}
+
+// jobPrefix returns the start of the names of the records with the given job ID.
+func jobPrefix(id string) string { return jobRecordPrefix + id + "\x00" }
+
+func (j *jobEntry) due() int64 { return int64(j.ref.Place.N) }
+
+func (j *jobEntry) target() Target {
+	if isScheduleQueue(j.holder) {
+		return Target{Queue: j.queue, Topic: j.topic}
+	}
+	return Target{Queue: j.holder}
+}
+
+func (j *jobEntry) appendName(b []byte) []byte {
+	b = append(b, jobRecordPrefix...)
+	b = append(b, j.id...)
+	var seq [8]byte
+	binary.BigEndian.PutUint64(seq[:], uint64(j.ref.Seq))
+	return hex.AppendEncode(append(b, 0), seq[:])
+}
+
+func (j *jobEntry) put() change.Edit {
+	const fixedBytes = 56
+	texts := len(j.id) + len(j.holder) + len(j.queue) + len(j.topic) + len(j.user)
+	b := j.appendName(make([]byte, 0, fixedBytes+texts))
+	n := len(b)
+	b = append(b, clientRecordVersion)
+	b = binary.BigEndian.AppendUint64(b, uint64(j.ref.QID))
+	b = binary.AppendUvarint(b, j.ref.Place.N)
+	b = change.AppendBool(b, j.unattributed)
+	for _, text := range [...]string{j.holder, j.queue, j.topic, j.user} {
+		b = change.AppendString(b, text)
+	}
+	return change.Edit{Kind: change.EditPutRecord, Key: b[:n:n], Value: b[n:]}
+}
+
+// dropIn makes a transaction delete the record.
+func (j *jobEntry) dropIn(tx *Tx) error {
+	return tx.DropRecord(string(j.appendName(nil)[len(clientRecordPrefix):]))
+}
+
+func decodeJobEntry(name string, value []byte) (j jobEntry, _ error) {
+	id, digits, _ := strings.Cut(strings.TrimPrefix(name, jobRecordPrefix), "\x00")
+	seq, err := strconv.ParseUint(digits, 16, 64)
+	r := change.Reader{Rest: value}
+	version := r.Byte()
+	j.id = id
+	j.ref = Ref{QID: QID(r.Uint64()), Place: Place{Kind: PlaceDelayed, N: r.Uvarint()}, Seq: Seq(seq)}
+	j.unattributed = r.Byte() == 1
+	for _, text := range [...]*string{&j.holder, &j.queue, &j.topic, &j.user} {
+		*text = string(r.Bytes())
+	}
+	if err != nil || r.Failed || version != clientRecordVersion {
+		return j, fmt.Errorf("decode the record of a job: %w", ErrCorrupt)
+	}
+	return j, nil
+}
+
+// readJobEntry returns the record of a message whose job has the given ID, or nil.
+func readJobEntry(store change.RecordReader, id string, seq Seq) (*jobEntry, error) {
+	name := string((&jobEntry{id: id, ref: Ref{Seq: seq}}).appendName(nil))
+	value, err := store.Record(name)
+	if err != nil || value == nil {
+		return nil, err
+	}
+	j, err := decodeJobEntry(name, value)
+	return &j, err
+}
+
+func (s *Schedule) jobID() string { return message.NormalizeJobID([]byte(s.Name)) }
+
+// jobIDOf returns the job ID that a message in the named queue has if it is a job.
+func jobIDOf(holder string, s *Stored) string {
+	if isRepeatQueue(holder) {
+		schedule, _, _ := decodeSchedule(s)
+		return schedule.jobID()
+	}
+	return message.JobID(s.ID, s.AttributeViews)
+}
+
+// jobIndex finds jobs by their IDs. A record is stored in the same commit as its message, but counts only while the message
+// is pending. A background sweep deletes the other records, so the many ways in which a message can end need not know of them.
+type jobIndex struct {
+	engine  *Engine
+	changed chan struct{} // signaled when a sweep may have new work
+	// aliases is nil until backfill has finished. Version 0.2.0 gave schedules other names than their senders' JMSMessageIDs,
+	// so it maps those IDs to the names.
+	aliases atomic.Pointer[map[string]string]
+}
+
+func newJobIndex(e *Engine) *jobIndex { return &jobIndex{engine: e, changed: make(chan struct{}, 1)} }
+
+func (x *jobIndex) wakeSweep() { wait.Signal(x.changed) }
+
+// add stores the record of a message that the batch adds to q. The producer is its sender, unless d.job names one.
+func (x *jobIndex) add(batch *commit.Batch, q *queue, d *pendingMessage, by *flow.Producer) {
+	if x.engine.shard != HomeShard { // only that shard carries out actions on jobs
+		return
+	}
+	j := *d.job
+	j.holder = q.name
+	j.ref = Ref{QID: q.journal.QID(), Place: d.lane, Seq: d.seq}
+	if j.user == "" && by != nil && d.from != fromSchedule {
+		j.user = by.Client.User
+	}
+	batch.Put(j.put())
+	x.wakeSweep()
+}
+
+// describe returns the record for a job in the named queue, without its place. It returns nil for an operator's schedule.
+func (x *jobIndex) describe(holder string, s *Stored) *jobEntry {
+	if isRepeatQueue(holder) {
+		schedule, _, ok := decodeSchedule(s)
+		if !ok || schedule.by == nil {
+			return nil
+		}
+		return &jobEntry{id: schedule.jobID(), queue: schedule.Queue, topic: schedule.Topic, user: schedule.by.Name}
+	}
+	j := &jobEntry{id: jobIDOf(holder, s), unattributed: true}
+	if !isScheduleQueue(holder) {
+		return j
+	}
+	p := x.engine.schedule.decode(s)
+	if p == nil {
+		return nil
+	}
+	j.topic = p.Topic
+	j.user = p.by.principal.Name
+	j.unattributed = false
+	return j
+}
+
+// describeRecord is like describe for a message that is about to enter one of the scheduler's queues.
+func (x *jobIndex) describeRecord(holder string, rec []byte) *jobEntry {
+	var s Stored
+	if message.Decode(rec, &s) != nil {
+		return nil
+	}
+	return x.describe(holder, &s)
+}
+
+// walk visits the records whose names have the prefix, until visit fails.
+func (x *jobIndex) walk(ctx context.Context, prefix string, visit func(*jobEntry) error) (failure error) {
+	err := paced.Walk(x.engine.store, prefix, "", func(name string, value []byte) bool {
+		var j jobEntry
+		if j, failure = decodeJobEntry(name, value); failure == nil {
+			failure = cmp.Or(visit(&j), ctx.Err())
+		}
+		return failure == nil
+	})
+	return cmp.Or(err, failure)
+}
+
+// pending returns the message of a job without a shared body, or nil if the job has run or has been removed. A message in
+// an ordinary queue has run as soon as it is due.
+func (x *jobIndex) pending(j *jobEntry) (*Stored, error) {
+	e := x.engine
+	if !isScheduleQueue(j.holder) && j.due() <= e.clock.Now() {
+		return nil, nil
+	}
+	if qid, err := e.store.QueueID(j.holder); err != nil || qid != j.ref.QID { // a purged message is stored a while longer
+		return nil, err
+	}
+	rec, err := e.store.Message(j.ref)
+	if err != nil || rec == nil {
+		return nil, err
+	}
+	s := &Stored{Seq: j.ref.Seq}
+	return s, message.Decode(rec, s)
+}
+
+// write commits edits and waits for that, which keeps a long series of them from filling the memory.
+func (x *jobIndex) write(ctx context.Context, edits []change.Edit) error {
+	if len(edits) == 0 {
+		return nil
+	}
+	done, err := x.engine.seq.Write(edits...)
+	if err != nil {
+		return err
+	}
+	return done.Await(ctx)
+}
+
+// sweep deletes unused records until the engine stops.
+func (x *jobIndex) sweep() {
+	e := x.engine
+	e.life.Sleep(minSweepPause, nil)
+	for !e.life.Stopped() {
+		kept, firstDue, err := x.sweepOnce(e.life.Hooks)
+		if err != nil {
+			e.life.LogError("cannot delete the records of finished jobs", err)
+		}
+		e.life.Sleep(minSweepPause+time.Duration(kept)*sweepPausePerJob, nil)
+		idle := maxSweepIdle
+		if kept > 0 {
+			idle = min(idle, time.Duration(firstDue-e.clock.Now())*time.Millisecond)
+		} else if err == nil {
+			idle = math.MaxInt64
+		}
+		e.life.Sleep(idle, x.changed)
+	}
+}
+
+// sweepOnce deletes the records of the jobs that are not pending. It returns how many remain, and when the first is due.
+func (x *jobIndex) sweepOnce(ctx context.Context) (kept int, firstDue int64, _ error) {
+	defer x.engine.store.HoldCache()()
+	var drops []change.Edit
+	err := x.walk(ctx, jobRecordPrefix, func(j *jobEntry) error {
+		if s, err := x.pending(j); s != nil || err != nil { // a damaged message must not keep the other records
+			kept++
+			firstDue = clock.Earliest(firstDue, j.due())
+			return nil
+		}
+		drops = append(drops, change.Edit{Kind: change.EditDropRecord, Key: j.appendName(nil)})
+		if len(drops) < sweepBatch {
+			return nil
+		}
+		defer func() { drops = drops[:0] }()
+		return x.write(ctx, drops)
+	})
+	if err == nil {
+		err = x.write(ctx, drops)
+	}
+	return kept, firstDue, err
+}
+
+// backfill adds the records for jobs that an earlier release has stored or run. Such a release may have been the primary
+// just before this engine, so each engine looks once, when it first fails to find a job or needs them all.
+func (x *jobIndex) backfill(ctx context.Context) error {
+	if x.aliases.Load() != nil {
+		return nil
+	}
+	defer x.engine.store.HoldCache()()
+	aliases := map[string]string{}
+	var failure error
+	err := x.engine.store.Names("", "", func(name string, qid QID) bool {
+		failure = x.backfillQueue(ctx, name, qid, aliases)
+		return failure == nil
+	})
+	err = cmp.Or(err, failure)
+	if err == nil {
+		x.aliases.Store(&aliases)
+		x.wakeSweep()
+	}
+	return err
+}
+
+func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, aliases map[string]string) error {
+	e := x.engine
+	from := uint64(e.clock.Now())
+	if isScheduleQueue(holder) {
+		from = 0
+	}
+	queueDelay := sync.OnceValue(func() time.Duration {
+		q, _ := e.Catalog().Describe(holder) // the records of a deleted queue do not count
+		return q.Config.Delay
+	})
+	var puts []change.Edit
+	var failure error
+	err := e.store.Delayed(qid, from, 0, lanes.MaxDueTime, func(due uint64, seq Seq, rec []byte) bool {
+		var s Stored
+		if message.Decode(rec, &s) != nil {
+			return true // a damaged message cannot be delivered either
+		}
+		isCopy := len(s.Topic) > 0 && !isScheduleQueue(holder) // its job ended when the topic got the message
+		if !isRepeatQueue(holder) && (isCopy || !s.SentAsJob(int64(due), queueDelay())) {
+			return true
+		}
+		j := x.describe(holder, &s)
+		if j == nil {
+			return true
+		}
+		if _, isJMS := s.Envelope(); isJMS {
+			if sent := message.JobID(s.ID, s.AttributeViews); sent != j.id {
+				aliases[sent] = j.id
+			}
+		}
+		var known *jobEntry
+		if known, failure = readJobEntry(e.store, j.id, seq); known == nil && failure == nil {
+			j.holder = holder
+			j.ref = Ref{QID: qid, Place: Place{Kind: PlaceDelayed, N: due}, Seq: seq}
+			puts = append(puts, j.put())
+		}
+		if len(puts) == sweepBatch {
+			failure = x.write(ctx, puts)
+			puts = puts[:0]
+		}
+		return failure == nil
+	})
+	if err := cmp.Or(err, failure, ctx.Err()); err != nil {
+		return err
+	}
+	return x.write(ctx, puts)
+}
+
+// rescheduleJob returns the edit, if any, that keeps a message's record valid when the message moves to another due time.
+func rescheduleJob(store change.RecordReader, holder string, rec []byte, to Ref) ([]change.Edit, error) {
+	var s Stored
+	if err := message.Decode(rec, &s); err != nil {
+		return nil, err
+	}
+	j, err := readJobEntry(store, jobIDOf(holder, &s), to.Seq)
+	if err != nil || j == nil {
+		return nil, err
+	}
+	j.ref = to
+	return []change.Edit{j.put()}, nil
+}

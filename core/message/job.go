@@ -1,0 +1,60 @@
+package message
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/leasemq/broker/core/change"
+)
+
+// BareIDPrefix precedes the ID of an AMQP message that does not start with "ID:", as JMS requires.
+const BareIDPrefix = "ID:AMQP_NO_PREFIX:"
+
+// maxJobIDBytes is the length above which a job ID is hashed.
+const maxJobIDBytes = 256
+
+// JobID returns the ID of the job that a message with the given ID and attributes starts. As in ActiveMQ, that is the
+// JMSMessageID. The copies of a repeated message keep the one that their sender assigned.
+func JobID(id ID, attributes iter.Seq[Attribute]) string {
+	for a := range attributes {
+		if a.Kind != AttributeSystem || a.Name != envelopeAttribute {
+			continue
+		}
+		r := change.Reader{Rest: a.Value}
+		r.Take(envelopeIDBytes)
+		r.Uint64() // the timestamp
+		if sent := r.Bytes(); len(sent) > 0 {
+			return NormalizeJobID(sent)
+		}
+	}
+	return string(id.AppendJMS(make([]byte, 0, 48)))
+}
+
+// NormalizeJobID returns the job ID that a client means by a message ID or a job ID.
+func NormalizeJobID(id []byte) string {
+	id = bytes.TrimPrefix(id, []byte(BareIDPrefix))
+	if len(id) == 0 || len(id) > maxJobIDBytes || bytes.IndexByte(id, 0) >= 0 {
+		return fmt.Sprintf("ID:%x", sha256.Sum256(id))
+	}
+	return string(id)
+}
+
+// SentAsJob reports whether a message that is due at the given time was sent with [Message.Job], which is not stored. It
+// goes by what else the message holds, and by the default delay of its queue.
+func (s *Stored) SentAsJob(due int64, queueDelay time.Duration) bool {
+	if s.DeadLetter.Reason != DeadLetterNone {
+		return false
+	}
+	if e, ok := s.Envelope(); ok {
+		return !e.Reissued && due-s.EnqueuedAt != queueDelay.Milliseconds()
+	}
+	for a := range s.AttributeViews {
+		if a.Kind == AttributeProperty && IsSchedulerHeader(a.Name) { // version 0.2.0 stored STOMP's headers
+			return true
+		}
+	}
+	return false
+}
