@@ -132,6 +132,7 @@ func ApplyProperty(out *core.Message, repeat *Repeat, name string, value any, no
 	case message.HeaderJMSUserID:
 		return false, nil
 	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
+		repeat.MarkDelayed()
 		return false, SetDelay(out, name, value, name != "AMQ_SCHEDULED_DELAY", now)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON", "AMQ_SCHEDULER_ACTION":
 		return false, repeat.Set(name, value)

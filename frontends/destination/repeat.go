@@ -13,22 +13,19 @@ import (
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
-const (
-	// maxCopies limits the repeats that are stored together with the message where no schedule can serve them.
-	maxCopies = 10
-	// managementTopic is the topic ActiveMQ.Scheduler.Management, which takes requests to remove schedules.
-	managementTopic = "ActiveMQ/Scheduler/Management"
-)
+// maxCopies limits the repeats that are stored together with the message where no schedule can serve them.
+const maxCopies = 10
 
-// Repeat is a sender's request to deliver a message several times, or to remove schedules. The zero value requests nothing.
+// Repeat is a sender's request to ActiveMQ's scheduler: to deliver a message later or several times, or to list or remove
+// jobs. The zero value requests nothing.
 type Repeat struct {
 	cron      string
 	count     int64 // negative means forever
 	period    time.Duration
 	hasPeriod bool
 	ignored   bool // the sender gave a count, but neither a delay nor a period
-	remove    bool // the message is a request to remove one schedule
-	removeAll bool
+	delayed   bool // see MarkDelayed
+	action    string
 }
 
 // Set applies AMQ_SCHEDULED_REPEAT, AMQ_SCHEDULED_PERIOD, AMQ_SCHEDULED_CRON or AMQ_SCHEDULER_ACTION, or the AMQP annotation
@@ -39,11 +36,10 @@ func (r *Repeat) Set(name string, value any) error {
 	switch word := strings.ToLower(name[strings.LastIndexAny(name, "_-")+1:]); {
 	case value == nil:
 	case word == "action":
-		r.remove = text == "REMOVE"
-		r.removeAll = text == "REMOVEALL"
-		if !r.removes() {
-			return fmt.Errorf("%s %.100q is %w: use REMOVE or REMOVEALL", name, text, ErrUnsupported)
+		if text != actionBrowse && text != actionRemove && text != actionRemoveAll {
+			return fmt.Errorf("%s %.100q is %w: use BROWSE, REMOVE or REMOVEALL", name, text, ErrUnsupported)
 		}
+		r.action = strings.Clone(text)
 	case word == "cron":
 		if !isText || len(text) > core.MaxGroupBytes {
 			return fmt.Errorf("%w: %s must be a string of at most %d bytes", core.ErrInvalidArgument, name, core.MaxGroupBytes)
@@ -66,7 +62,8 @@ func (r *Repeat) Set(name string, value any) error {
 // Postpones reports whether deliveries wait for a period or a cron schedule.
 func (r *Repeat) Postpones() bool { return r.period > 0 || r.cron != "" }
 
-func (r *Repeat) removes() bool { return r.remove || r.removeAll }
+// MarkDelayed records that one of the scheduler's headers has delayed the message, which makes it a job.
+func (r *Repeat) MarkDelayed() { r.delayed = true }
 
 // needsSchedule reports whether there are too many repetitions to store as copies.
 func (r *Repeat) needsSchedule() bool { return r.cron != "" || r.count < 0 || r.count > maxCopies }
@@ -109,17 +106,13 @@ func (o *Outgoing) attribute(name string) (string, bool) {
 // checkRepeat is the part of CheckSend for a message with a Repeat.
 func (c *Conn) checkRepeat(o *Outgoing) error {
 	r := &o.Repeat
-	jobID, hasJobID := o.attribute(core.ScheduleHeader)
-	_, hasStart := o.attribute("ACTION_START_TIME")
-	_, hasEnd := o.attribute("ACTION_END_TIME")
+	if r.action != "" {
+		_, err := parseJobRequest(o)
+		return err
+	}
+	o.Message.Job = r.delayed || r.period > 0
+	_, hasJobID := o.attribute(core.ScheduleHeader)
 	switch {
-	case r.removes() && (len(o.Targets) != 1 || !strings.EqualFold(o.Targets[0].Topic, managementTopic)):
-		return fmt.Errorf("AMQ_SCHEDULER_ACTION is %w here: send it to the topic ActiveMQ.Scheduler.Management", ErrUnsupported)
-	case r.removeAll && (hasStart || hasEnd):
-		return fmt.Errorf("REMOVEALL with ACTION_START_TIME or ACTION_END_TIME is %w", ErrUnsupported)
-	case r.remove && jobID == "":
-		return fmt.Errorf("%w: REMOVE needs the property %s", core.ErrInvalidArgument, core.ScheduleHeader)
-	case r.removes():
 	case r.ignored:
 		c.conn.WarnIgnoredOption("AMQ_SCHEDULED_REPEAT without a delay or period")
 	case hasJobID && (r.cron != "" || r.count != 0): // as in ActiveMQ, forwarding a run starts no other schedule
@@ -132,33 +125,17 @@ func (c *Conn) checkRepeat(o *Outgoing) error {
 	return nil
 }
 
-// removeSchedules carries out a request to remove schedules of the connection's user. As in ActiveMQ, it needs the
-// permission to write to the management topic, an unknown job ID is no error, and a transaction does not postpone it.
-func (c *Conn) removeSchedules(o *Outgoing) error {
-	if err := c.AuthorizeSend(o.Targets[0]); err != nil {
-		return err
-	}
-	if o.Repeat.removeAll {
-		return c.client.RemoveSchedules(c.conn.Context())
-	}
-	jobID, _ := o.attribute(core.ScheduleHeader)
-	if err := c.client.RemoveSchedule(c.conn.Context(), jobID); !errors.Is(err, core.ErrNoSchedule) {
-		return err
-	}
-	return nil
-}
-
 // stageSchedule adds the schedule for one destination to a transaction, and reports whether it did. Otherwise the caller
-// must publish the few repetitions as copies. That serves a period of 0, temporary destinations, other shards, and a cluster
-// that is being upgraded.
-func (c *Conn) stageSchedule(tx *core.Tx, o *Outgoing, t Target, job core.MessageID) (bool, error) {
+// must publish the few repetitions as copies. That serves temporary destinations, other shards, and a cluster that is
+// being upgraded.
+func (c *Conn) stageSchedule(tx *core.Tx, o *Outgoing, t Target, jobID string) (bool, error) {
 	r := &o.Repeat
-	if !r.needsSchedule() && (r.period == 0 || t.Temporary) {
+	if !r.needsSchedule() && t.Temporary {
 		return false, nil
 	}
 	p := c.topicPublish(t, o, o.Message)
 	s := core.Schedule{
-		Name: string(job.AppendJMS(nil)), Queue: t.Queue, Topic: t.Topic, Cron: r.cron, Repeats: r.count,
+		Name: jobID, Queue: t.Queue, Topic: t.Topic, Cron: r.cron, Repeats: r.count,
 		Retain: p.Retain, Unreliable: p.Unreliable, From: p.From,
 	}
 	if r.cron == "" {

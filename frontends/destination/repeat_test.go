@@ -87,6 +87,9 @@ func TestRepetitionsWithoutAScheduleAreStoredTogetherOrNotAtAll(t *testing.T) {
 	small.MaxMessages = 10
 	_, _, err := s.Client(0).Declare(t.Context(), "small", small)
 	must(t, err)
+	small.Shards.List = []int{1}
+	_, _, err = s.Client(0).Declare(t.Context(), "small-remote", small)
+	must(t, err)
 	c := s.jms(0, wire.ConnectionInfo{})
 	const day = 24 * 3600_000
 	for _, test := range []struct {
@@ -95,7 +98,7 @@ func TestRepetitionsWithoutAScheduleAreStoredTogetherOrNotAtAll(t *testing.T) {
 	}{
 		{queue: "remote", period: day, stored: 11},
 		{queue: "spread", period: day, stored: 11},
-		{queue: "small", refusal: "full"},
+		{queue: "small-remote", refusal: "full"},
 		{queue: "small", period: 40 * day}, // a schedule
 	} {
 		err := c.Request(c.message(openwiretest.Queue(test.queue), "m", "AMQ_SCHEDULED_REPEAT:10", fmt.Sprint("AMQ_SCHEDULED_PERIOD:", test.period)))

@@ -49,15 +49,7 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	if r.ReplyTo.Text == "" {
 		return fmt.Errorf("%w: a request to %.300q needs a reply destination", ErrInvalid, r.To.Text)
 	}
-	targets, err := c.Targets(r.ReplyTo)
-	for _, t := range targets {
-		if err == nil {
-			err = c.AuthorizeSend(t)
-		}
-		if err == nil && t.Queue != "" && !t.Temporary {
-			err = c.EnsureQueue(t.Queue)
-		}
-	}
+	targets, err := c.replyTargets(r.ReplyTo)
 	if err != nil {
 		return err
 	}
@@ -68,7 +60,7 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 		}
 		m, err := r.Encode(values)
 		for i := 0; i < len(targets) && err == nil; i++ {
-			err = c.publishReply(targets[i], m)
+			err = c.publishReplies(targets[i], m)
 		}
 		return err
 	}
@@ -92,9 +84,22 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	return c.brokerStatistics(reply)
 }
 
-func (c *Conn) publishReply(t Target, m core.Message) (err error) {
+// replyTargets checks that the client may send to its request's reply destination, and creates missing queues.
+func (c *Conn) replyTargets(replyTo Name) ([]Target, error) {
+	targets, err := c.Targets(replyTo)
+	for _, t := range targets {
+		if err == nil {
+			err = c.AuthorizeSend(t)
+		}
+		if err == nil && t.Queue != "" && !t.Temporary {
+			err = c.EnsureQueue(t.Queue)
+		}
+	}
+	return targets, err
+}
+
+func (c *Conn) publishReplies(t Target, msgs ...core.Message) (err error) {
 	ctx := c.conn.Context()
-	msgs := []core.Message{m}
 	if t.Topic != "" {
 		publish := core.TopicPublish{Topic: t.Topic, Messages: msgs, Unreliable: true, Reply: t.Temporary}
 		_, err = c.client.PublishTopic(ctx, publish, nil)

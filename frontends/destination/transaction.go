@@ -107,15 +107,15 @@ func (t *Tx) CountAcks(n int) error { return t.grow(n, 0, n*txAckBytes) }
 // Send adds a message, or returns [ErrLimit]. The message must not point into a buffer that is reused. The size covers all
 // its copies. The encoded size counts as memory too, because the message may hold both its original and its converted form.
 //
-// A request to remove schedules takes effect at once, and can return the errors of the core.
+// A request to list or remove jobs takes effect at once, and can return the errors of the core.
 func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
 	return t.SendFrom(t.conn, o, size, encodedSize)
 }
 
 // SendFrom is like Send for any of the transaction's connections.
 func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
-	if o.Repeat.removes() {
-		return from.removeSchedules(&o)
+	if o.Repeat.action != "" {
+		return from.manageJobs(&o)
 	}
 	attributes := cap(o.Message.Attributes)
 	for _, target := range o.Targets {

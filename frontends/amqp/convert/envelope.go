@@ -88,7 +88,7 @@ const (
 	uuidPrefix   = "ID:AMQP_UUID:"
 	ulongPrefix  = "ID:AMQP_ULONG:"
 	binaryPrefix = message.BinaryIDPrefix
-	barePrefix   = "ID:AMQP_NO_PREFIX:" // for a message ID that does not start with idPrefix, as JMS requires
+	barePrefix   = message.BareIDPrefix // for a message ID that does not start with idPrefix, as JMS requires
 )
 
 // idText returns the text form of a message ID or a correlation ID. It is nil for null.

@@ -118,7 +118,7 @@ func TestInvalidMessagesAreRefused(t *testing.T) {
 	}{
 		"blob":           {wire.Message{Kind: wire.TypeBlobMessage}, destination.ErrUnsupported},
 		"cron":           {wire.Message{Properties: one("AMQ_SCHEDULED_CRON", int32(5))}, core.ErrInvalidArgument},
-		"browse":         {wire.Message{Properties: one("AMQ_SCHEDULER_ACTION", "BROWSE")}, destination.ErrUnsupported},
+		"unknown action": {wire.Message{Properties: one("AMQ_SCHEDULER_ACTION", "PAUSE")}, destination.ErrUnsupported},
 		"huge delay":     {wire.Message{Properties: one("AMQ_SCHEDULED_DELAY", int64(math.MaxInt64))}, core.ErrInvalidArgument},
 		"bad properties": {wire.Message{Properties: []byte{0, 0, 0, 9}}, core.ErrInvalidArgument},
 		"map bomb":       {wire.Message{Kind: wire.TypeMapMessage, Compressed: true, Content: bomb}, core.ErrTooLarge},
