@@ -23,7 +23,7 @@ const (
 )
 
 // TestHistoryAndSchedulesSurviveRandomFaults is like TestClusterSurvivesRandomFaults, with histories. A replay and several
-// schedules are active during each fault. LEASEMQ_KILLS sets the number of faults.
+// schedules are active during each fault, and jobs are being removed. LEASEMQ_KILLS sets the number of faults.
 func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
@@ -37,6 +37,8 @@ func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 	}
 	harness.CLI(t, primary.process, "queue", "create", "minutes")
 	harness.CLI(t, primary.process, "schedule", "add", "minutely", "--cron", "* * * * *", "--queue", "minutes", "tick")
+	harness.CLI(t, primary.process, "queue", "create", "jobs")
+	harness.CLI(t, primary.process, "topic", "bind", "jobs", "jobs")
 	firstMinute := listSchedules(t, primary.process)[0].Next
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
 	l.awaitProgress(loadStep)
@@ -48,6 +50,7 @@ func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 	}
 
 	interrupted, copies := 0, 0
+	var jobs []*sentJob
 	for i := range faults {
 		source := sources[i%len(sources)]
 		target := fmt.Sprint("copy", i, "-", source)
@@ -59,6 +62,11 @@ func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 		for j := range schedulesPerFault {
 			must(t, sendRepeated(sender, "runs", fmt.Sprint(i, "-", j), runsPerSchedule-1, runPeriod))
 		}
+		// A third of the jobs is removed around the fault, another after it, and the last stays.
+		const third = jobsPerFault / 3
+		sent := sendJobs(t, primary.process, i)
+		jobs = append(jobs, sent...)
+		awaitRemovals := startRemovals(t, primary.process, sent[:third], removalInterval)
 
 		time.Sleep(time.Duration(r.Int64N(int64(time.Second))))
 		m := tc.members()[r.IntN(3)]
@@ -73,6 +81,8 @@ func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 		tc.awaitStandby()
 
 		primary, _ = tc.awaitPrimary("")
+		awaitRemovals()
+		startRemovals(t, primary.process, sent[third:2*third], 0)()
 		retry(t, "wait for the replay", func() error { return primary.checkTask(source, "completed") })
 		requireSameLines(t, "in "+target, sortedBodies(exportQueue(t, primary.process, target)), replayed[source])
 		copies += len(replayed[source])
@@ -84,6 +94,7 @@ func TestHistoryAndSchedulesSurviveRandomFaults(t *testing.T) {
 	for _, source := range sources {
 		checkEntries(t, source, exportQueue(t, primary.process, source, "--history"), tc.recorder.All())
 	}
+	checkJobs(t, primary.process, jobs)
 	checkRuns(t, primary.process, faults*schedulesPerFault)
 	checkMinutes(t, primary.process, firstMinute)
 	tc.verifyReplicas(tc.a)
