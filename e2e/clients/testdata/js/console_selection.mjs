@@ -96,6 +96,9 @@ async function checkNoWidening() {
   assert.equal(String(await download(inDialog("Download"))).trim().split("\n").length, 2);
   await gone();
 
+  await search("Jörg", "0 matches in all 46 messages.");
+  await says("or encoded in Base64.");
+
   await search('"ORDERID": 11', "10 matches in all 46 messages.");
   assert.equal(await button("Delete").count(), 0, "a search selects its matches");
   await button("Select all matching messages").click();
