@@ -54,6 +54,7 @@ type Field struct {
 	min, max  reflect.Value // inclusive bounds; the zero Value means unbounded
 	required  bool
 	path      bool    // the tag path:"true" marks a path whose key does not end in file or dir
+	rate      bool    // the tag unit:"rate" marks a text such as 50/s
 	secret    bool    // the value is or contains a Secret
 	elem      *Field  // describes the elements, if the value is a list or map
 	fields    []Field // describes the struct's fields, if Kind is kindObject
@@ -264,6 +265,8 @@ func (f *Field) parseConstraints(tag reflect.StructTag) error {
 		isNumeric := slices.Contains([]string{kindInteger, kindNumber, kindDuration, kindSize}, f.Kind)
 		switch text := tag.Get(name); {
 		case text == "":
+		case name == "unit" && text == "rate" && f.Kind == kindString:
+			f.rate = true
 		case name == "unit" && text == "bytes" && f.Kind == kindInteger:
 			f.Kind = kindSize
 		case name == "address" && (text == "plain" || text == "tls") && f.Kind == kindString:

@@ -8,31 +8,44 @@ import (
 	"time"
 )
 
-const day = 24 * time.Hour
+const (
+	day     = 24 * time.Hour
+	maxDays = 1<<16 - 1 // keeps a duration from overflowing
+)
 
 // unlimited is the text form of a limit that is turned off; see Field.Unlimited.
 const unlimited = "unlimited"
 
-// ParseDuration extends [time.ParseDuration] with a leading number of days, as in 4d or 1d12h.
+// ParseDuration extends [time.ParseDuration] with a leading number of weeks or days, as in 1w, 4d or 1d12h.
 func ParseDuration(s string) (time.Duration, error) {
-	count, rest, ok := strings.Cut(s, "d")
+	suffix, unit := "d", day
+	if strings.Contains(s, "w") {
+		suffix, unit = "w", 7*day
+	}
+	count, rest, ok := strings.Cut(s, suffix)
 	if !ok {
 		return time.ParseDuration(s)
 	}
-	days, err := strconv.ParseUint(count, 10, 16)
+	n, err := strconv.ParseUint(count, 10, 16)
+	if err == nil && n > uint64(maxDays*day/unit) {
+		err = strconv.ErrRange
+	}
 	if err != nil || rest == "" {
-		return time.Duration(days) * day, err
+		return time.Duration(n) * unit, err
 	}
-	d, err := time.ParseDuration(rest)
-	if err == nil && (d < 0 || d >= day) {
-		err = fmt.Errorf("%s: the part after the days must be between 0 and 24h", rest)
+	if strings.Contains(rest, suffix) { // also bounds the recursion
+		return 0, strconv.ErrSyntax
 	}
-	return time.Duration(days)*day + d, err
+	d, err := ParseDuration(rest)
+	if err == nil && (d < 0 || d >= unit) {
+		err = fmt.Errorf("%s: the part after %s%s must be less than 1%[3]s", rest, count, suffix)
+	}
+	return time.Duration(n)*unit + d, err
 }
 
 // DurationText formats d compactly, in a form that [ParseDuration] accepts.
 func DurationText(d time.Duration) string {
-	if d >= day && d%day == 0 && d/day < 1<<16 {
+	if d >= day && d%day == 0 && d/day <= maxDays {
 		return fmt.Sprintf("%dd", d/day)
 	}
 	s := d.String()

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/internal/deliveryrate"
 )
 
 // owner returns the struct that holds the setting f. That is c itself for a built-in setting, or the plugin's settings
@@ -192,6 +194,11 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 		}
 		if err := CheckPath(text); err != nil && f.isPath() {
 			return err
+		}
+		if f.rate && text != "" {
+			if text, err = deliveryrate.Normalize(text); err != nil {
+				return err
+			}
 		}
 		parsed = text
 	case kindBool:

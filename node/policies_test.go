@@ -92,15 +92,18 @@ func TestDeliveryRateCanBeSetOverriddenAndUnset(t *testing.T) {
 	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"unset":["delivery_rate"]}`)
 	wantRate("q", "50/s")
 
-	const want = `delivery_rate: "50" is not a rate`
+	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"delivery_rate":"0.5/s"}`)
+	wantRate("q", "30/m")
+	callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"unset":["delivery_rate"]}`)
+
 	if _, response := callAdmin(t, n, "PATCH", "/api/v1/queues/q", `{"delivery_rate":50}`); !strings.Contains(response, "is not a rate") {
 		t.Errorf("a rate without a unit returned %s", response)
 	}
 	for key, value := range map[string]string{"queues": "{q: {delivery_rate: 50}}", "policies": "[{match: q, delivery_rate: 50}]"} {
-		c := configs.Default()
-		noError(t, c.Set(key, value))
-		wantError(t, c.Check(nil), want)
+		wantError(t, configs.Default().Set(key, value), `"50" is not a rate`)
 	}
+	noError(t, reloadPolicies(t, n, "[{match: q, delivery_rate: 10/min}]"))
+	wantRate("q", "10/m")
 	wantError(t, reloadPolicies(t, n, "[{match: q, apply_to: [non-durable], delivery_rate: 1/s}]"), "only to queues and durable")
 }
 

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -23,6 +25,7 @@ func decode(b []byte, v any) error {
 // requestChecks ends the decoding of a request at a null message, or at the first element beyond the limit of its list.
 var requestChecks = json.JoinUnmarshalers(
 	json.UnmarshalFromFunc(rejectNullMessage),
+	json.UnmarshalFromFunc(decodeTime),
 	limitList[adminapi.NewMessage](maxMessages, fmt.Errorf("too many messages, want 1 to %d", maxMessages)),
 	limitList[adminapi.Settlement](maxMessages, fmt.Errorf("too many settlements, want 1 to %d", maxMessages)),
 	limitList[adminapi.Attribute](core.MaxAttributes, errTooManyAttributes),
@@ -45,6 +48,22 @@ func rejectNullMessage(d *jsontext.Decoder, _ *adminapi.NewMessage) error {
 		return errors.New("unexpected JSON null")
 	}
 	return errors.ErrUnsupported // continue with the default decoding
+}
+
+// decodeTime accepts the same forms as adminapi.Time.
+func decodeTime(d *jsontext.Decoder, t *time.Time) error {
+	if kind := d.PeekKind(); kind != '"' && kind != '0' {
+		return errors.ErrUnsupported // continue with the default decoding
+	}
+	token, err := d.ReadToken()
+	if err != nil {
+		return err
+	}
+	text := token.String()
+	if *t, err = configs.ParseTime(text); err != nil {
+		return fmt.Errorf("invalid time %.100q: %w", text, err)
+	}
+	return nil
 }
 
 // badJSON converts a JSON decoding error into an error for the client. The text says where in the request the problem

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
@@ -171,9 +172,8 @@ func ageSeconds(e *core.Engine, at int64) float64 {
 // querySince parses the "since" parameter. It returns the zero time if the parameter is absent.
 func querySince(r *http.Request) (since time.Time, err error) {
 	if text := r.URL.Query().Get("since"); text != "" {
-		if since, err = time.Parse(time.RFC3339, text); err != nil {
-			err = fmt.Errorf("%w: invalid since %.100q: use an RFC 3339 time such as 2026-01-31T12:00:00Z",
-				errBadRequest, text)
+		if since, err = configs.ParseTime(text); err != nil {
+			err = fmt.Errorf("%w: invalid since %.100q: %w", errBadRequest, text, err)
 		}
 	}
 	return since, err

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/match"
@@ -44,7 +45,7 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 		return f, 0, fmt.Errorf("%w: select either a queue, or clients with a non-empty user, client_id or connection",
 			errBadRequest)
 	}
-	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))
+	duration, err = configs.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))
 	if err != nil || duration <= 0 || duration > adminapi.MaxTraceDuration {
 		return f, 0, fmt.Errorf("%w: the duration must be positive and at most 1h, such as 30s", errBadRequest)
 	}

@@ -22,3 +22,32 @@ func TestInterval(t *testing.T) {
 		}
 	}
 }
+
+func TestNormalize(t *testing.T) {
+	for typed, want := range map[string]string{
+		"50/s": "50/s", "600/m": "600/m", "10/min": "10/m", "0.5/s": "30/m", ".5/sec": "30/m", "2.0/s": "2/s", "010/s": "10/s",
+		"0.01/s": "36/h", "1.5 / minute": "90/h", "100/hour": "100/h",
+	} {
+		if got, err := Normalize(typed); got != want || err != nil {
+			t.Errorf("Normalize(%q) = %q, %v; want %q", typed, got, err, want)
+		}
+	}
+	for _, typed := range []string{"50", "0/s", "0.0/s", "-1/s", "0.5/h", "0.333/s", "1000001/s", "5/d", "1,5/s", "1e3/s", "5/ms"} {
+		if _, err := Normalize(typed); err == nil || !strings.Contains(err.Error(), strconv.Quote(typed)) {
+			t.Errorf("Normalize(%q) returned %v, want an error that names the value", typed, err)
+		}
+	}
+}
+
+func FuzzNormalize(f *testing.F) {
+	f.Add("0.5/s")
+	f.Fuzz(func(t *testing.T, typed string) {
+		stored, err := Normalize(typed)
+		if err != nil {
+			return
+		}
+		if again, err := Normalize(stored); again != stored || err != nil {
+			t.Errorf("%q became %q, and then %q (error %v)", typed, stored, again, err)
+		}
+	})
+}

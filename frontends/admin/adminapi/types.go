@@ -2,6 +2,8 @@ package adminapi
 
 import (
 	"encoding"
+	"encoding/json/jsontext"
+	"errors"
 	"fmt"
 	"time"
 
@@ -12,7 +14,7 @@ import (
 type Duration time.Duration
 
 // DurationPattern is a regular expression that matches the text of a Duration.
-const DurationPattern = `^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$`
+const DurationPattern = `^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$`
 
 // MarshalText formats d like [time.Duration.String].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
@@ -33,15 +35,27 @@ type Time int64
 // MarshalText formats t in UTC.
 func (t Time) MarshalText() ([]byte, error) { return time.UnixMilli(int64(t)).UTC().MarshalText() }
 
-// UnmarshalText parses b, and rounds it up to a millisecond. The result is positive, so that a filter never mistakes an
-// early time for an absent one.
+// UnmarshalText parses b with [configs.ParseTime], and rounds it up to a millisecond. The result is positive, so that a
+// filter never mistakes an early time for an absent one.
 func (t *Time) UnmarshalText(b []byte) error {
-	v, err := time.Parse(time.RFC3339, string(b))
+	v, err := configs.ParseTime(string(b))
 	if err != nil {
-		return fmt.Errorf("invalid time %.100q (use an RFC 3339 time such as 2027-01-31T12:00:00Z)", b)
+		return fmt.Errorf("invalid time %.100q: %w", b, err)
 	}
 	*t = Time(max(v.Add(time.Millisecond-1).UnixMilli(), 1))
 	return nil
+}
+
+// UnmarshalJSONFrom is like UnmarshalText for a string or a number.
+func (t *Time) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	if d.PeekKind() != '0' {
+		return errors.ErrUnsupported // selects UnmarshalText
+	}
+	number, err := d.ReadValue()
+	if err != nil {
+		return err
+	}
+	return t.UnmarshalText(number)
 }
 
 var (

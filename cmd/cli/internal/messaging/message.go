@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -126,13 +127,12 @@ func (p *pubFlags) prepareDelay(cmd *cobra.Command) (err error) {
 	if !cmd.Flags().Changed("at") {
 		return nil
 	}
-	p.due, err = time.Parse(time.RFC3339, p.at)
+	p.due, err = configs.ParseTime(p.at)
 	switch {
 	case p.message.Delay != nil:
 		return command.Failf(command.ExitUsage, "--at cannot be combined with --delay")
 	case err != nil:
-		return command.Failf(command.ExitUsage,
-			"invalid --at %q: use an RFC 3339 time, such as 2030-01-31T09:00:00+01:00", p.at)
+		return command.Failf(command.ExitUsage, "invalid --at %q: %w", p.at, err)
 	case time.Until(p.due) < 0:
 		return command.Failf(command.ExitUsage, "--at %s is in the past", p.at)
 	case time.Until(p.due) > settings.MaxDelay:

@@ -28,15 +28,15 @@ func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
 	flags.StringSliceVar(&f.Refs, "ref", nil, "match the one stored message with this `REF` (repeatable)")
 	flags.StringVar(&f.LooseText, "loose-text", "", "match bodies that contain `TEXT`, ignoring case, JSON escapes and layout")
-	flags.Var(filterTime{&f.AsOf}, "as-of", "match messages that had arrived by this RFC 3339 `TIME`")
+	flags.Var(filterTime{&f.AsOf}, "as-of", "match messages that had arrived by this `TIME`, such as 2030-01-31T09:00:00Z")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
 	flags.StringSliceVar(&f.States, "state", nil,
 		"match this `STATE`: ready, in_flight, delayed, backoff, blocked, paused or expired (repeatable)")
 	flags.StringVar(&f.Group, "group", "", "match this message `GROUP`")
 	command.AddDuration(cmd, (*time.Duration)(&f.OlderThan), "older-than", "match messages of at least this age")
 	command.AddDuration(cmd, (*time.Duration)(&f.NewerThan), "newer-than", "match messages of at most this age")
-	flags.Var(filterTime{&f.From}, "from", "match messages sent, or in a history finished, at or after this RFC 3339 `TIME`")
-	flags.Var(filterTime{&f.Until}, "until", "match messages sent, or in a history finished, before this RFC 3339 `TIME`")
+	flags.Var(filterTime{&f.From}, "from", "match messages sent, or in a history finished, at or after this `TIME`")
+	flags.Var(filterTime{&f.Until}, "until", "match messages sent, or in a history finished, before this `TIME`")
 	flags.StringVar(&f.Source, "source", "", "match dead letters from this `QUEUE`")
 	flags.StringVar(&f.Cause, "cause", "",
 		"match dead letters with this `CAUSE`: max_receives, expired, rejected, or part of the consumer's explanation")
