@@ -61,10 +61,11 @@ func (c *Client) RemoveJob(ctx context.Context, id string) error {
 	}
 	id = message.NormalizeJobID([]byte(id))
 	remove := func() (bool, error) {
-		if found, err := c.removeJobs(ctx, jobPrefix(id), c.ownsJob); found || err != nil {
+		delayed, schedules := delayedPrefix(id), schedulePrefix(id)
+		if found, err := c.removeJobs(ctx, delayed, schedules, c.ownsJob); found || err != nil {
 			return found, err
 		}
-		return c.removeJobs(ctx, jobPrefix(id), func(*jobEntry) bool { return true })
+		return c.removeJobs(ctx, delayed, schedules, func(*jobEntry) bool { return true })
 	}
 	if found, err := remove(); found || err != nil {
 		return err
@@ -76,8 +77,8 @@ func (c *Client) RemoveJob(ctx context.Context, id string) error {
 	if found, err := remove(); found || err != nil {
 		return err
 	}
-	if err := e.jobs.checkNotNamed(ctx, id); err != nil {
-		return err
+	if _, err := e.OperatorSchedule(ctx, id); !errors.Is(err, ErrNoSchedule) {
+		return cmp.Or(err, errNamedJob)
 	}
 	return e.jobs.checkOtherShards(ctx, func(string) bool { return true })
 }
@@ -94,7 +95,7 @@ func (c *Client) RemoveJobs(ctx context.Context, r JobRange) error {
 	}
 	mayWrite := func(queue string) bool { return c.checkQueue(access.Write, queue) == nil }
 	var incomplete error
-	_, err := c.removeJobs(ctx, jobRecordPrefix, func(j *jobEntry) bool {
+	_, err := c.removeJobs(ctx, delayedRecordPrefix, scheduleRecordPrefix, func(j *jobEntry) bool {
 		if !r.includes(e, j) {
 			return false
 		}
@@ -142,6 +143,9 @@ func (c *Client) ownsJob(j *jobEntry) bool { return !j.unattributed && j.user ==
 
 // seesJob reports whether c may list a job. The names of temporary and internal destinations are secrets.
 func (c *Client) seesJob(j *jobEntry) bool {
+	if j.holder == namedRepeatQueue {
+		return false
+	}
 	to := j.target()
 	if c.ReservedQueue(to.Queue) || strings.HasPrefix(to.Topic, replyTopicPrefix) {
 		return c.ownsJob(j)
@@ -149,32 +153,32 @@ func (c *Client) seesJob(j *jobEntry) bool {
 	return to.ReadableBy(c)
 }
 
-// removeJobs removes the selected jobs among the records with the given prefix, and reports whether any was pending.
-func (c *Client) removeJobs(ctx context.Context, prefix string, selects func(*jobEntry) bool) (bool, error) {
+// removeJobs removes the selected jobs, and reports whether any was pending. It looks among the records of delayed messages
+// and of schedules that have the respective prefix.
+func (c *Client) removeJobs(ctx context.Context, delayed, schedules string, selects func(*jobEntry) bool) (bool, error) {
 	e := c.engine
 	r := jobRemoval{client: c, tx: e.broker.Begin()}
-	repeatQueues := map[string]bool{}
-	err := e.jobs.walk(ctx, prefix, func(j *jobEntry) error {
-		switch {
-		case !selects(j):
-		case isRepeatQueue(j.holder):
-			repeatQueues[j.holder] = true
-		default:
-			return r.add(j)
+	removeSelected := func(j *jobEntry) error {
+		if !selects(j) {
+			return nil
 		}
-		return nil
-	})
+		return r.add(j)
+	}
+	repeatQueues := map[string]bool{}
+	err := e.jobs.walk(ctx, delayed, removeSelected)
+	if err == nil {
+		err = e.jobs.walk(ctx, schedules, func(j *jobEntry) error {
+			if j.holder != namedRepeatQueue && selects(j) {
+				repeatQueues[j.holder] = true
+			}
+			return nil
+		})
+	}
 	// Each run of a schedule replaces its record, so read those again while none can run.
 	for holder := range repeatQueues {
-		if err != nil {
-			break
+		if err == nil {
+			err = e.jobs.walkPaused(ctx, holder, schedules, removeSelected, r.flush)
 		}
-		err = e.jobs.walkPaused(ctx, holder, prefix, func(j *jobEntry) error {
-			if !selects(j) {
-				return nil
-			}
-			return r.add(j)
-		}, r.flush)
 	}
 	if err == nil {
 		err = r.flush()
@@ -206,7 +210,19 @@ func (r *jobRemoval) add(j *jobEntry) error {
 		r.refusal = errForeignJob
 		return nil
 	}
-	holder, err := e.queueRecord(j.holder)
+	if isRepeatQueue(j.holder) {
+		schedule, _, _ := decodeSchedule(s)
+		e.noteRun(j.holder, &schedule, nil)
+	}
+	if err := j.deleteIn(r.tx); err != nil || len(r.tx.ops) < scheduleBatch {
+		return err
+	}
+	return r.flush()
+}
+
+// deleteIn makes a transaction delete a pending job and its record.
+func (j *jobEntry) deleteIn(tx *Tx) error {
+	holder, err := tx.client.engine.queueRecord(j.holder)
 	if errors.Is(err, ErrNoQueue) {
 		return nil
 	} else if err != nil {
@@ -216,18 +232,11 @@ func (r *jobRemoval) add(j *jobEntry) error {
 	if isScheduleQueue(j.holder) {
 		receipt.Receives = math.MaxUint32 // newer than the scheduler's own receipt, if it is retrying the job
 	}
-	if isRepeatQueue(j.holder) {
-		schedule, _, _ := decodeSchedule(s)
-		e.noteRun(j.holder, &schedule, nil)
-	}
 	deletion := Settlement{Receipt: receipt, Action: SettleDelete, Cause: "the job was removed"}
-	if err := r.tx.Settle(j.holder, deletion); err != nil {
+	if err := tx.Settle(j.holder, deletion); err != nil {
 		return err
 	}
-	if err := j.dropIn(r.tx); err != nil || len(r.tx.ops) < scheduleBatch {
-		return err
-	}
-	return r.flush()
+	return j.dropIn(tx)
 }
 
 // flush commits the batch, without waiting until that is durable.
@@ -259,10 +268,7 @@ func (x *jobIndex) beginAction(ctx context.Context) error {
 func (x *jobIndex) walkPaused(
 	ctx context.Context, holder, prefix string, visit func(*jobEntry) error, finish func() error,
 ) error {
-	err := x.engine.schedule.paused(ctx, holder, func() error {
-		if err := x.engine.readBarrier(ctx); err != nil {
-			return err
-		}
+	err := x.engine.schedule.pausedAndStored(ctx, holder, func() error {
 		err := x.walk(ctx, prefix, func(j *jobEntry) error {
 			if j.holder != holder {
 				return nil
@@ -307,7 +313,7 @@ func (x *jobIndex) earliest(ctx context.Context, after *jobEntry, selects func(*
 func (x *jobIndex) visit(ctx context.Context, j *jobEntry, f func(Job) error) error {
 	s, err := x.pending(j)
 	if s == nil && err == nil && isRepeatQueue(j.holder) { // a run may have replaced the record
-		err = x.walkPaused(ctx, j.holder, jobPrefix(j.id), func(next *jobEntry) (err error) {
+		err = x.walkPaused(ctx, j.holder, schedulePrefix(j.id), func(next *jobEntry) (err error) {
 			if s == nil && next.ref.Seq > j.ref.Seq && next.target() == j.target() {
 				if s, err = x.pending(next); s != nil {
 					j = next
@@ -332,23 +338,6 @@ func (x *jobIndex) visit(ctx context.Context, j *jobEntry, f func(Job) error) er
 	}
 	job.Message.Delay = time.Duration(j.due()-s.EnqueuedAt) * time.Millisecond
 	return f(job)
-}
-
-// checkNotNamed returns an error if a job ID is the name of an operator's schedule.
-func (x *jobIndex) checkNotNamed(ctx context.Context, id string) error {
-	if !scheduleName.MatchString(id) {
-		return nil
-	}
-	e := x.engine
-	err := e.schedule.paused(ctx, namedRepeatQueue, func() error {
-		return e.visitSchedules(ctx, namedRepeatQueue, id, func(*Peeked, *storedSchedule, Message) error {
-			return errNamedJob
-		})
-	})
-	if errors.Is(err, ErrNoQueue) {
-		return nil
-	}
-	return err
 }
 
 // checkOtherShards returns an error if another shard holds delayed messages of a queue that matters to the caller.

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/commit"
@@ -26,7 +27,12 @@ import (
 const (
 	// jobRecordPrefix starts the name of a job's record. The layout is in storage/FORMAT.md.
 	jobRecordPrefix = clientRecordPrefix + "$jobs/"
-	sweepBatch      = 4096 // records that a sweep or a backfill changes in one commit
+	// Schedules have a range of their own, so that listing them does not read the records of delayed messages. It includes
+	// those of operators, although these are not jobs.
+	delayedRecordPrefix  = jobRecordPrefix + "d"
+	scheduleRecordPrefix = jobRecordPrefix + "s"
+
+	sweepBatch = 4096 // records that a sweep or a backfill changes in one commit
 
 	// The pause after a sweep grows with the records that it kept, so that reading them takes little processor time.
 	minSweepPause    = time.Minute
@@ -46,8 +52,9 @@ type jobEntry struct {
 	unattributed bool   // the sender is unknown
 }
 
-// jobPrefix returns the start of the names of the records with the given job ID.
-func jobPrefix(id string) string { return jobRecordPrefix + id + "\x00" }
+// delayedPrefix and schedulePrefix return the start of the names of the records with the given job ID.
+func delayedPrefix(id string) string  { return delayedRecordPrefix + id + "\x00" }
+func schedulePrefix(id string) string { return scheduleRecordPrefix + id + "\x00" }
 
 func (j *jobEntry) due() int64 { return int64(j.ref.Place.N) }
 
@@ -59,7 +66,11 @@ func (j *jobEntry) target() Target {
 }
 
 func (j *jobEntry) appendName(b []byte) []byte {
-	b = append(b, jobRecordPrefix...)
+	if isRepeatQueue(j.holder) {
+		b = append(b, scheduleRecordPrefix...)
+	} else {
+		b = append(b, delayedRecordPrefix...)
+	}
 	b = append(b, j.id...)
 	var seq [8]byte
 	binary.BigEndian.PutUint64(seq[:], uint64(j.ref.Seq))
@@ -87,7 +98,7 @@ func (j *jobEntry) dropIn(tx *Tx) error {
 }
 
 func decodeJobEntry(name string, value []byte) (j jobEntry, _ error) {
-	id, digits, _ := strings.Cut(strings.TrimPrefix(name, jobRecordPrefix), "\x00")
+	id, digits, _ := strings.Cut(name[min(len(name), len(delayedRecordPrefix)):], "\x00")
 	seq, err := strconv.ParseUint(digits, 16, 64)
 	r := change.Reader{Rest: value}
 	version := r.Byte()
@@ -103,9 +114,9 @@ func decodeJobEntry(name string, value []byte) (j jobEntry, _ error) {
 	return j, nil
 }
 
-// readJobEntry returns the record of a message whose job has the given ID, or nil.
-func readJobEntry(store change.RecordReader, id string, seq Seq) (*jobEntry, error) {
-	name := string((&jobEntry{id: id, ref: Ref{Seq: seq}}).appendName(nil))
+// readJobEntry returns the record of a message in the named queue whose job has the given ID, or nil.
+func readJobEntry(store change.RecordReader, holder, id string, seq Seq) (*jobEntry, error) {
+	name := string((&jobEntry{id: id, holder: holder, ref: Ref{Seq: seq}}).appendName(nil))
 	value, err := store.Record(name)
 	if err != nil || value == nil {
 		return nil, err
@@ -114,13 +125,11 @@ func readJobEntry(store change.RecordReader, id string, seq Seq) (*jobEntry, err
 	return &j, err
 }
 
-func (s *Schedule) jobID() string { return message.NormalizeJobID([]byte(s.Name)) }
-
 // jobIDOf returns the job ID that a message in the named queue has if it is a job.
 func jobIDOf(holder string, s *Stored) string {
 	if isRepeatQueue(holder) {
 		schedule, _, _ := decodeSchedule(s)
-		return schedule.jobID()
+		return schedule.JobID()
 	}
 	return message.JobID(s.ID, s.AttributeViews)
 }
@@ -132,7 +141,8 @@ type jobIndex struct {
 	changed chan struct{} // signaled when a sweep may have new work
 	// aliases is nil until backfill has finished. Version 0.2.0 gave schedules other names than their senders' JMSMessageIDs,
 	// so it maps those IDs to the names.
-	aliases atomic.Pointer[map[string]string]
+	aliases      atomic.Pointer[map[string]string]
+	hasSchedules atomic.Bool // indexSchedules has finished
 }
 
 func newJobIndex(e *Engine) *jobIndex { return &jobIndex{engine: e, changed: make(chan struct{}, 1)} }
@@ -154,14 +164,15 @@ func (x *jobIndex) add(batch *commit.Batch, q *queue, d *pendingMessage, by *flo
 	x.wakeSweep()
 }
 
-// describe returns the record for a job in the named queue, without its place. It returns nil for an operator's schedule.
+// describe returns the record for a job in the named queue, without its place.
 func (x *jobIndex) describe(holder string, s *Stored) *jobEntry {
 	if isRepeatQueue(holder) {
 		schedule, _, ok := decodeSchedule(s)
-		if !ok || schedule.by == nil {
+		if !ok {
 			return nil
 		}
-		return &jobEntry{id: schedule.jobID(), queue: schedule.Queue, topic: schedule.Topic, user: schedule.by.Name}
+		user := cmp.Or(schedule.by, new(access.User))
+		return &jobEntry{id: schedule.JobID(), queue: schedule.Queue, topic: schedule.Topic, user: user.Name}
 	}
 	j := &jobEntry{id: jobIDOf(holder, s), unattributed: true}
 	if !isScheduleQueue(holder) {
@@ -187,8 +198,13 @@ func (x *jobIndex) describeRecord(holder string, rec []byte) *jobEntry {
 }
 
 // walk visits the records whose names have the prefix, until visit fails.
-func (x *jobIndex) walk(ctx context.Context, prefix string, visit func(*jobEntry) error) (failure error) {
-	err := paced.Walk(x.engine.store, prefix, "", func(name string, value []byte) bool {
+func (x *jobIndex) walk(ctx context.Context, prefix string, visit func(*jobEntry) error) error {
+	return x.walkFrom(ctx, prefix, "", visit)
+}
+
+// walkFrom is like walk, but skips the records whose IDs come before the given one.
+func (x *jobIndex) walkFrom(ctx context.Context, prefix, id string, visit func(*jobEntry) error) (failure error) {
+	err := paced.Walk(x.engine.store, prefix, prefix+id, func(name string, value []byte) bool {
 		var j jobEntry
 		if j, failure = decodeJobEntry(name, value); failure == nil {
 			failure = cmp.Or(visit(&j), ctx.Err())
@@ -292,6 +308,27 @@ func (x *jobIndex) backfill(ctx context.Context) error {
 	return err
 }
 
+// indexSchedules is like backfill, but only for schedules, so it reads no delayed messages.
+func (x *jobIndex) indexSchedules(ctx context.Context) error {
+	e := x.engine
+	if e.shard != HomeShard {
+		return errScheduleShard
+	}
+	if x.hasSchedules.Load() {
+		return e.life.CheckServing()
+	}
+	var failure error
+	err := e.store.Names(repeatQueue, "", func(name string, qid QID) bool {
+		failure = x.backfillQueue(ctx, name, qid, map[string]string{})
+		return failure == nil
+	})
+	if err := cmp.Or(err, failure); err != nil {
+		return err
+	}
+	x.hasSchedules.Store(true)
+	return nil
+}
+
 func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, aliases map[string]string) error {
 	e := x.engine
 	from := uint64(e.clock.Now())
@@ -322,10 +359,10 @@ func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, al
 				aliases[sent] = j.id
 			}
 		}
+		j.holder = holder
+		j.ref = Ref{QID: qid, Place: Place{Kind: PlaceDelayed, N: due}, Seq: seq}
 		var known *jobEntry
-		if known, failure = readJobEntry(e.store, j.id, seq); known == nil && failure == nil {
-			j.holder = holder
-			j.ref = Ref{QID: qid, Place: Place{Kind: PlaceDelayed, N: due}, Seq: seq}
+		if known, failure = readJobEntry(e.store, holder, j.id, seq); failure == nil && (known == nil || known.ref != j.ref) {
 			puts = append(puts, j.put())
 		}
 		if len(puts) == sweepBatch {
@@ -346,7 +383,7 @@ func rescheduleJob(store change.RecordReader, holder string, rec []byte, to Ref)
 	if err := message.Decode(rec, &s); err != nil {
 		return nil, err
 	}
-	j, err := readJobEntry(store, jobIDOf(holder, &s), to.Seq)
+	j, err := readJobEntry(store, holder, jobIDOf(holder, &s), to.Seq)
 	if err != nil || j == nil {
 		return nil, err
 	}

@@ -28,7 +28,7 @@ const (
 	namedRepeatQueue = repeatQueue + "-named" // holds the schedules of operators
 	// repeatAttribute names the system attribute that holds a storedSchedule.
 	repeatAttribute = "schedule"
-	maxSchedules    = 10_000 // per user; removing one scans them all
+	maxSchedules    = 10_000 // per user
 	// minDeniedGap slows down a schedule whose runs are discarded. Each still writes a successor, which no quota limits.
 	minDeniedGap = time.Second
 
@@ -92,7 +92,7 @@ type storedSchedule struct {
 	by  *access.User  // nil for an operator
 }
 
-// scheduleID returns the message ID under which a schedule is stored, so that a search finds it without reading others.
+// scheduleID returns the message ID under which a schedule is stored. Version 0.2.0 finds a schedule by it.
 func scheduleID(name string) (id MessageID) {
 	sum := sha256.Sum256([]byte(name))
 	copy(id[:], sum[:])
@@ -367,8 +367,8 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 	} else {
 		err = stored.addRun(tx, m, int64(d.Receipt.Ref.Place.N))
 	}
-	if err == nil && stored.by != nil {
-		err = (&jobEntry{id: stored.jobID(), ref: d.Receipt.Ref}).dropIn(tx)
+	if err == nil {
+		err = (&jobEntry{id: stored.JobID(), holder: queue, ref: d.Receipt.Ref}).dropIn(tx)
 	}
 	if err == nil {
 		err = stored.commitSuccessor(tx, queue, d, m, after)

@@ -51,17 +51,11 @@ func (e *Engine) checkDialect(s *Schedule) error {
 // DialectFor returns the dialect in which an operator's schedule is saved if the operator names none. An edit that keeps
 // the expression must keep its times, and therefore its dialect. Any other expression is in DialectCrontab.
 func (e *Engine) DialectFor(ctx context.Context, name, expression string) (string, error) {
-	dialect := DialectCrontab
-	err := e.schedule.paused(ctx, namedRepeatQueue, func() error {
-		return e.visitSchedules(ctx, namedRepeatQueue, name, func(_ *Peeked, old *storedSchedule, _ Message) error {
-			if old.Cron == expression {
-				dialect = old.Dialect
-			}
-			return nil
-		})
-	})
-	if errors.Is(err, ErrNoQueue) {
-		return dialect, nil
+	switch old, err := e.OperatorSchedule(ctx, name); {
+	case err != nil && !errors.Is(err, ErrNoSchedule):
+		return "", err
+	case err == nil && old.Cron == expression:
+		return old.Dialect, nil
 	}
-	return dialect, err
+	return DialectCrontab, nil
 }

@@ -11,18 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/inspect"
 )
-
-// NamedSchedule is a stored schedule.
-type NamedSchedule struct {
-	Schedule
-	// Message is set only for an operator's schedule. Those of clients could add up to more than the broker's memory.
-	Message  Message
-	Next     int64  // when the next run is due, in Unix milliseconds; in the past while that run is delayed
-	ByClient bool   // a client has created it with Tx.AddSchedule
-	User     string // that client's user
-}
 
 var scheduleName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]{0,127}$`)
 
@@ -50,20 +39,23 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	if err != nil {
 		return false, err
 	}
-	err = c.engine.schedule.paused(ctx, op.queue, func() error {
+	if err := c.engine.jobs.indexSchedules(ctx); err != nil {
+		return false, err
+	}
+	err = c.engine.schedule.pausedAndStored(ctx, op.queue, func() error {
 		tx := c.engine.broker.Begin()
 		var current any
-		err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(p *Peeked, old *storedSchedule, m Message) error {
-			current = old.named(p, m)
-			if old.Queue != s.Queue || old.Topic != s.Topic || old.Zone != s.Zone || old.Cron != s.Cron ||
-				old.Dialect != s.Dialect {
-				c.engine.noteRun(op.queue, old, nil) // the delayed run is replaced
+		_, err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(old *foundSchedule) error {
+			current = old.named()
+			sameTimes := old.Cron == s.Cron && old.Zone == s.Zone && old.Dialect == s.Dialect
+			if old.Queue != s.Queue || old.Topic != s.Topic || !sameTimes {
+				c.engine.noteRun(op.queue, &old.storedSchedule, nil) // the delayed run is replaced
 			}
 			op.schedule.replaces = true
-			if s.Cron != "" && old.Cron == s.Cron && old.Zone == s.Zone && old.Dialect == s.Dialect {
-				op.schedule.due = int64(p.Place.N)
+			if s.Cron != "" && sameTimes {
+				op.schedule.due = old.entry.due()
 			}
-			return tx.Settle(op.queue, Settlement{Receipt: p.Receipt, Action: SettleDelete})
+			return old.entry.deleteIn(tx)
 		})
 		if err != nil {
 			return err
@@ -81,33 +73,20 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	return err == nil && !op.schedule.replaces, err
 }
 
-// Schedules returns the schedules of the client's user, or for an operator those of all users, sorted by name.
-func (c *Client) Schedules(ctx context.Context) (all []NamedSchedule, _ error) {
-	err := c.VisitSchedules(ctx, func(s NamedSchedule) { all = append(all, s) })
-	slices.SortStableFunc(all, func(a, b NamedSchedule) int { return cmp.Compare(a.Name, b.Name) })
-	return all, err
-}
-
-// VisitSchedules is like Schedules, but keeps none in memory and has no order. The visit function delays runs, so it must
-// be fast.
-func (c *Client) VisitSchedules(ctx context.Context, visit func(NamedSchedule)) error {
-	return c.eachRepeatQueue(ctx, func(queue string) error {
-		return c.engine.visitSchedules(ctx, queue, "", func(p *Peeked, s *storedSchedule, m Message) error {
-			visit(s.named(p, m))
-			return nil
-		})
-	})
-}
-
-// named returns the public form of a schedule that visitSchedules has found.
-func (s *storedSchedule) named(p *Peeked, m Message) NamedSchedule {
-	named := NamedSchedule{Schedule: s.Schedule, Next: int64(p.Place.N), ByClient: s.by != nil}
-	if named.ByClient {
-		named.User = s.by.Name
-	} else {
-		named.Message = m
+// CheckScheduleRoom returns ErrInvalidArgument if operators cannot add that many schedules, or that much to their total size.
+func (e *Engine) CheckScheduleRoom(count int, bytes int64) error {
+	stats, err := e.stats(namedRepeatQueue)
+	if err != nil && !errors.Is(err, ErrNoQueue) {
+		return err
 	}
-	return named
+	switch total := stats.Messages + int64(count); {
+	case count > 0 && total > maxSchedules:
+		return fmt.Errorf("%w: there would be %d named schedules, and the limit is %d",
+			ErrInvalidArgument, total, maxSchedules)
+	case count > 0 && stats.Bytes+bytes > maxScheduledBytes:
+		return fmt.Errorf("%w: the named schedules would exceed %d GiB", ErrInvalidArgument, maxScheduledBytes>>30)
+	}
+	return nil
 }
 
 // RemoveSchedule removes a schedule that [Client.Schedules] lists, or returns ErrNoSchedule. No run follows its return.
@@ -116,19 +95,15 @@ func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
 	if name == "" || len(name) > MaxGroupBytes {
 		return ErrNoSchedule
 	}
-	total := 0
+	removed := false
 	var refusal error
-	accept := func(s NamedSchedule) bool {
+	err := c.removeSchedules(ctx, (&Schedule{Name: name}).JobID(), func(s NamedSchedule) bool {
 		err := c.CheckPrecondition(s)
 		refusal = cmp.Or(refusal, err)
+		removed = removed || err == nil
 		return err == nil
-	}
-	err := c.eachRepeatQueue(ctx, func(queue string) error {
-		n, err := c.engine.removeSchedules(ctx, queue, name, accept)
-		total += n
-		return err
 	})
-	if err == nil && total == 0 {
+	if err == nil && !removed {
 		return cmp.Or(refusal, ErrNoSchedule)
 	}
 	return err
@@ -136,26 +111,42 @@ func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
 
 // RemoveSchedules removes every schedule that [Client.Schedules] lists.
 func (c *Client) RemoveSchedules(ctx context.Context) error {
-	return c.eachRepeatQueue(ctx, func(queue string) error {
-		_, err := c.engine.removeSchedules(ctx, queue, "", func(NamedSchedule) bool { return true })
-		return err
-	})
+	return c.removeSchedules(ctx, "", func(NamedSchedule) bool { return true })
 }
 
-// eachRepeatQueue calls f for each queue whose schedules c may manage, while the runs of that queue are paused.
-func (c *Client) eachRepeatQueue(ctx context.Context, f func(queue string) error) (err error) {
+// removeSchedules deletes the accepted schedules with the given job ID, or with any if that is empty.
+func (c *Client) removeSchedules(ctx context.Context, id string, accept func(NamedSchedule) bool) error {
 	e := c.engine
-	if e.shard != HomeShard {
-		return errScheduleShard
+	queues, err := c.repeatQueues(ctx)
+	if err != nil {
+		return err
 	}
-	queues := []string{c.repeatQueueName()}
-	if c.principal.Broker && c.principal.Operator {
-		if queues, err = e.repeatQueues(ctx); err != nil {
+	if id != "" { // pause only the queues that have it
+		holders := map[string]bool{}
+		err := e.jobs.walk(ctx, schedulePrefix(id), func(j *jobEntry) error {
+			holders[j.holder] = true
+			return nil
+		})
+		if err != nil {
 			return err
 		}
+		queues = slices.DeleteFunc(queues, func(queue string) bool { return !holders[queue] })
 	}
 	for _, queue := range queues {
-		err := e.schedule.paused(ctx, queue, func() error { return f(queue) })
+		err := e.schedule.pausedAndStored(ctx, queue, func() error {
+			tx := e.broker.Begin()
+			_, err := e.visitSchedules(ctx, queue, id, func(s *foundSchedule) error {
+				if !accept(s.named()) {
+					return nil
+				}
+				e.noteRun(queue, &s.storedSchedule, nil)
+				return s.entry.deleteIn(tx)
+			})
+			if err == nil && len(tx.ops) > 0 {
+				_, err = tx.Commit(ctx)
+			}
+			return err
+		})
 		if err != nil && !errors.Is(err, ErrNoQueue) {
 			return err
 		}
@@ -163,63 +154,14 @@ func (c *Client) eachRepeatQueue(ctx context.Context, f func(queue string) error
 	return nil
 }
 
-func (e *Engine) repeatQueues(ctx context.Context) (queues []string, _ error) {
-	if err := e.readBarrier(ctx); err != nil {
-		return nil, err
-	}
-	err := e.store.Names(repeatQueue, "", func(name string, _ QID) bool {
-		queues = append(queues, name)
-		return true
-	})
-	return queues, err
-}
-
-// visitSchedules visits a queue's schedules with the given name, or all if that is empty. Unless the queue is paused, it
-// may miss or repeat a schedule that runs meanwhile.
-func (e *Engine) visitSchedules(
-	ctx context.Context, queue, name string, visit func(*Peeked, *storedSchedule, Message) error,
-) (err error) {
-	if err := e.readBarrier(ctx); err != nil { // a search finds only durable messages
-		return err
-	}
-	o := SearchOptions{Limit: scheduleBatch, Filter: inspect.Filter{States: inspect.States()}}
-	if name != "" {
-		o.Filter.IDs = []string{scheduleID(name).String()}
-	}
-	for page := (SearchPage{More: true}); page.More; o.After = page.Next {
-		if page, err = e.search(ctx, queue, o); err != nil {
+// pausedAndStored is like paused, and first waits until the store has the runs that came before.
+func (s *scheduler) pausedAndStored(ctx context.Context, queue string, f func() error) error {
+	return s.paused(ctx, queue, func() error {
+		if err := s.client.engine.readBarrier(ctx); err != nil {
 			return err
 		}
-		for i := range page.Messages {
-			s, m, ok := decodeSchedule(&page.Messages[i].Stored)
-			if !ok {
-				continue
-			}
-			if err := visit(&page.Messages[i], &s, m); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// removeSchedules deletes the accepted schedules that visitSchedules finds in a paused queue, and returns their number.
-func (e *Engine) removeSchedules(
-	ctx context.Context, queue, name string, accept func(NamedSchedule) bool,
-) (int, error) {
-	var found []Settlement
-	err := e.visitSchedules(ctx, queue, name, func(p *Peeked, s *storedSchedule, m Message) error {
-		if accept(s.named(p, m)) {
-			found = append(found, Settlement{Receipt: p.Receipt, Action: SettleDelete})
-			e.noteRun(queue, s, nil)
-		}
-		return nil
+		return f()
 	})
-	if err != nil || len(found) == 0 {
-		return 0, err
-	}
-	errs, err := e.broker.Settle(ctx, queue, found, nil)
-	return len(found), cmp.Or(err, cmp.Or(errs...))
 }
 
 // paused calls f while no schedule of the named queue runs. A run would replace the message that f has found by a successor

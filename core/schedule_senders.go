@@ -37,7 +37,7 @@ func (e *Engine) replaceSender(queue string, old *Peeked, replace func(access.Us
 	if m == nil {
 		return nil
 	}
-	job, err := readJobEntry(e.store, jobIDOf(queue, &old.Stored), old.Seq)
+	job, err := readJobEntry(e.store, queue, jobIDOf(queue, &old.Stored), old.Seq)
 	if err != nil {
 		return err
 	}

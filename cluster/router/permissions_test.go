@@ -210,7 +210,10 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		},
 		"VisitSchedules": func() bool {
 			visited := false
-			err := c.VisitSchedules(ctx, func(core.NamedSchedule) { visited = true })
+			err := c.VisitSchedules(ctx, "", func(core.NamedSchedule) bool {
+				visited = true
+				return true
+			})
 			return onHome(err, nil) && !visited
 		},
 	}

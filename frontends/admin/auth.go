@@ -93,7 +93,7 @@ type caller struct {
 	forwarded  bool   // this node relayed the request, so the primary writes the audit log entry
 
 	// alternative, if a handler sets it, is sent with status 200 instead of the handler's result. It is the operation's
-	// Alternative, or an internal response to another shard.
+	// Alternative, an exportStream, or an internal response to another shard.
 	alternative any
 }
 

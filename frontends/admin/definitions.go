@@ -46,7 +46,7 @@ type definitionsAPI struct {
 // definitionRoutes lists the routes for users, access keys, permissions, quotas and policies.
 func (s *Server) definitionRoutes() []route {
 	d := definitionsAPI{s.options.Definitions, s.options.Enforcer, s.access.required}
-	files := definitionFiles{d, s.options.Exporters}
+	files := definitionFiles{d, s, s.options.Exporters}
 	serve := func(maxBody int64, h handler) http.Handler {
 		return s.api(maxBody, func(a *backend, r *http.Request, body []byte) (reply, error) {
 			if d.store == nil {
@@ -95,9 +95,9 @@ func (s *Server) definitionRoutes() []route {
 		withRawBody(atHome, adminapi.PutPolicy, maxSettingsBytes, d.putPolicy),
 		noBody(atHome, adminapi.DeletePolicy, d.remover(definitions.KindPolicy)),
 		noBody(slowAtHome, adminapi.ExportDefinitions, files.export),
-		withRawBody(slowAtHome, adminapi.ImportDefinitions, maxDefinitionsBytes, files.importFile),
+		withRawBody(slowAtHome, adminapi.ImportDefinitions, adminapi.MaxDefinitionsBytes, files.importFile),
 		withBody(slowAtHome, adminapi.ApplyDefinitions, maxApplyBytes, d.applyFiles),
-		withRawBody(serve, adminapi.EstimateDiscards, maxDefinitionsBytes, (*backend).serveEstimate),
+		withRawBody(serve, adminapi.EstimateDiscards, adminapi.MaxDefinitionsBytes, (*backend).serveEstimate),
 	}
 }
 

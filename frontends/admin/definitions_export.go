@@ -17,14 +17,12 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-const (
-	definitionsVersion  = 1 // of the format of a DefinitionsFile
-	maxDefinitionsBytes = 32 << 20
-)
+const definitionsVersion = 1 // of the format of a DefinitionsFile
 
 // definitionFiles exports and imports a DefinitionsFile.
 type definitionFiles struct {
 	definitionsAPI
+	server    *Server
 	exporters map[string]plugins.Exporter
 }
 
@@ -70,7 +68,10 @@ func (d definitionFiles) export(a *backend, r *http.Request) (adminapi.Definitio
 			return adminapi.DefinitionsFile{}, err
 		}
 	}
-	f.Schedules, err = a.exportSchedules(r.Context())
+	var next string
+	if f.Schedules, next, err = a.exportSchedules(r.Context(), ""); next != "" {
+		callerOf(r).alternative = exportStream{server: d.server, request: r, file: f, next: next}
+	}
 	return f, err
 }
 

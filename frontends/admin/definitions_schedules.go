@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,69 +13,66 @@ import (
 	"github.com/leasemq/broker/internal/definitions"
 )
 
-// exportSchedules returns the named schedules. Those of clients are like delayed messages, and are not definitions.
-func (a *backend) exportSchedules(ctx context.Context) (named []adminapi.ScheduleDefinition, _ error) {
-	all, err := a.client.Schedules(ctx)
-	for _, s := range all {
-		if s.ByClient {
-			continue
-		}
-		named = append(named, adminapi.ScheduleDefinition{Name: s.Name, ScheduleRequest: adminapi.ScheduleRequest{
-			Cron: s.Cron, Dialect: s.Dialect, Zone: s.Zone,
-			Queue: s.Queue, Topic: s.Topic, Message: apiNewMessage(s.Message),
-		}})
-	}
-	return named, err
+func scheduleDefinition(s core.NamedSchedule) adminapi.ScheduleDefinition {
+	return adminapi.ScheduleDefinition{Name: s.Name, ScheduleRequest: adminapi.ScheduleRequest{
+		Cron: s.Cron, Dialect: s.Dialect, Zone: s.Zone, Queue: s.Queue, Topic: s.Topic, Message: apiNewMessage(s.Message),
+	}}
+}
+
+// scheduleGrowth is what an import adds to the named schedules.
+type scheduleGrowth struct {
+	count int
+	bytes int64
 }
 
 // planSchedules plans the file's schedules, after its queues have been planned.
 func (im *queueImport) planSchedules(ctx context.Context, list []adminapi.ScheduleDefinition) error {
-	if len(list) == 0 {
-		return nil
-	}
-	stored, err := im.exportSchedules(ctx)
-	if err != nil {
-		return err
-	}
-	existing := map[string]*adminapi.ScheduleDefinition{}
-	for _, d := range stored {
-		existing[d.Name] = &d
-	}
 	listed := map[string]bool{}
+	var growth scheduleGrowth
 	for i, d := range list {
 		pointer := fmt.Sprint("/schedules/", i)
 		err := errListedTwice
 		if !listed[d.Name] {
-			err = im.planSchedule(ctx, pointer, d, existing[d.Name])
+			err = im.planSchedule(ctx, pointer, d, &growth)
 		}
 		if err != nil {
 			return im.text.locate(pointer, err)
 		}
 		listed[d.Name] = true
 	}
+	if err := im.engine.CheckScheduleRoom(growth.count, growth.bytes); err != nil {
+		return im.text.locate("/schedules", err)
+	}
 	return nil
 }
 
-// planSchedule plans to store d unless it equals old, which is nil for a new schedule.
+// planSchedule plans to store d unless it equals the stored schedule.
 func (im *queueImport) planSchedule(
-	ctx context.Context, pointer string, d adminapi.ScheduleDefinition, old *adminapi.ScheduleDefinition,
+	ctx context.Context, pointer string, d adminapi.ScheduleDefinition, growth *scheduleGrowth,
 ) error {
-	d.Dialect = importedDialect(&d.ScheduleRequest, cmp.Or(old, &d).Dialect)
+	old, err := im.engine.OperatorSchedule(ctx, d.Name)
+	isNew := errors.Is(err, core.ErrNoSchedule)
+	if err != nil && !isNew {
+		return err
+	}
+	d.Dialect = importedDialect(&d.ScheduleRequest, old.Dialect)
 	s, m, err := im.coreSchedule(d)
 	if err != nil {
 		return err
 	}
 	d.Message = apiNewMessage(m) // a file can spell the same message in several ways
-	if reflect.DeepEqual(&d, old) {
+	if !isNew && reflect.DeepEqual(d, scheduleDefinition(old)) {
 		return nil
 	}
 	if err := im.checkScheduledMessage(ctx, s.Queue, &m); err != nil {
 		return err
 	}
 	change := "update schedule "
-	if old == nil {
+	if isNew {
 		change = "create schedule "
+		growth.count++
 	}
+	growth.bytes += int64(max(0, (&core.NamedSchedule{Schedule: s, Message: m}).SizeBytes()-len(old.Message.Body)))
 	im.out.Changes = append(im.out.Changes, change+d.Name)
 	im.out.Warnings = append(im.out.Warnings, match.Hints("schedule "+d.Name, match.TopicHint(d.Topic))...)
 	im.schedules = append(im.schedules, &importStep{pointer: pointer, run: func(ctx context.Context) error {

@@ -19,12 +19,14 @@ const (
 	valuePlaceholder  = "0"
 )
 
+// responseOptions do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send
+// arbitrary bytes.
+var responseOptions = json.JoinOptions(json.Deterministic(true), json.FormatNilSliceAsNull(false),
+	jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+
 // jsonLine encodes a response, followed by a newline.
 func jsonLine(body any, options ...json.Options) []byte {
-	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
-	// bytes.
-	b, err := json.Marshal(body, json.JoinOptions(options...), json.Deterministic(true),
-		json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+	b, err := json.Marshal(body, json.JoinOptions(options...), responseOptions)
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
 	}
@@ -48,7 +50,7 @@ type largeValue struct {
 func newJSONResponse(body any) *jsonResponse {
 	r := new(jsonResponse)
 	switch body.(type) {
-	case adminapi.MessageList, adminapi.ExportList, adminapi.RetainedList, adminapi.WatchEvent:
+	case adminapi.MessageList, adminapi.ExportList, adminapi.RetainedList, adminapi.ScheduleList, adminapi.WatchEvent:
 		// These types have no maps, whose sorting could move a placeholder.
 		text := func(e *jsontext.Encoder, s string) error { return r.setAside(e, largeValue{text: s}) }
 		binary := func(e *jsontext.Encoder, b []byte) error { return r.setAside(e, largeValue{binary: b}) }

@@ -35,6 +35,10 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
+	if stream, ok := body.(exportStream); ok {
+		stream.send(w)
+		return
+	}
 	response := newJSONResponse(body)
 	setContentHeaders(w, "application/json")
 	w.WriteHeader(status)

@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -20,37 +22,62 @@ const maxSchedules = 1000
 const describedRuns = 3
 
 func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.ScheduleList, _ error) {
-	p, err := newPager[adminapi.Schedule](r, maxSchedules, "name", "next")
+	p, err := newPager[*core.NamedSchedule](r, maxSchedules, "name", "next")
 	if err != nil {
 		return list, err
 	}
-	p.inOrder = false // all schedules are visited, so the count is exact
+	if err := a.selectSchedules(r.Context(), p); err != nil {
+		return list, err
+	}
 	reveal := s.revealContent(r)
-	err = a.client.VisitSchedules(r.Context(), func(one core.NamedSchedule) {
-		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
-			return
+	size := 0
+	for i, selected := range p.items[:min(len(p.items), p.limit)] {
+		one := *selected
+		if reveal && !one.ByClient {
+			if one, err = a.engine.OperatorSchedule(r.Context(), one.Name); errors.Is(err, core.ErrNoSchedule) {
+				continue
+			} else if err != nil {
+				return list, err
+			}
+			size += one.SizeBytes()
+			fits := size <= maxResponseBytes && callerOf(r).memory.grantMessage(int64(one.SizeBytes()))
+			if !fits && len(list.Schedules) > 0 {
+				p.limit = i
+				break
+			}
 		}
 		out := apiSchedule(one, reveal)
 		out.Error = a.engine.ScheduleFailure(one)
-		key := listKey{text: one.Name + " " + one.User}
+		if reveal { // a version would let a monitor test guesses at the message
+			out.Version = scheduleVersion(out)
+		}
+		list.Schedules = append(list.Schedules, out)
+	}
+	_, list.Next, list.Count = p.page()
+	return list, nil
+}
+
+// selectSchedules fills a page with schedules that lack their messages.
+func (a *backend) selectSchedules(ctx context.Context, p *pager[*core.NamedSchedule]) error {
+	p.inOrder = p.inOrder && p.count == nil // a count is exact
+	from, _, _ := strings.Cut(p.start(), " ")
+	size := 0
+	return a.client.VisitSchedules(ctx, from, func(one core.NamedSchedule) bool {
+		if !p.matches(one.Name, one.Queue, one.Topic, one.User) {
+			return true
+		}
+		key := listKey{text: one.JobID() + " " + one.User}
 		if p.sort == "next" {
 			key.score = -float64(one.Next)
 		}
-		p.add(key, out)
-		if out.Message != nil {
-			shortenSchedules(p)
+		if p.inOrder && size > maxResponseBytes { // the page will end before this one
+			p.more = true
+		} else if !p.before(key) {
+			size += len(one.Message.Body)
 		}
+		one.Message = core.Message{}
+		return p.add(key, &one) && !p.more
 	})
-	if err != nil {
-		return list, err
-	}
-	list.Schedules, list.Next, list.Count = p.page()
-	if reveal { // a version would let a monitor test guesses at the message
-		for i, one := range list.Schedules {
-			list.Schedules[i].Version = scheduleVersion(one)
-		}
-	}
-	return list, nil
 }
 
 // apiSchedule converts a schedule, without its version.
@@ -63,22 +90,6 @@ func apiSchedule(s core.NamedSchedule, withMessage bool) adminapi.Schedule {
 		out.Message = new(apiNewMessage(s.Message))
 	}
 	return out
-}
-
-// shortenSchedules ends the page before the schedule whose body would take it over maxResponseBytes.
-func shortenSchedules(p *pager[adminapi.Schedule]) {
-	size := 0
-	for i, one := range p.items {
-		if m := one.Message; m != nil {
-			size += len(m.Body) + len(m.BodyBase64)
-		}
-		if i > 0 && size > maxResponseBytes {
-			p.limit = min(p.limit, i)
-			p.items = slices.Delete(p.items, i+1, len(p.items)) // frees their bodies
-			p.keys = p.keys[:i+1]
-			return
-		}
-	}
 }
 
 func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (adminapi.None, error) {

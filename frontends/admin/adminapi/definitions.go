@@ -289,6 +289,9 @@ var DeletePolicy = Operation[None, Applied]{
 	Errors:     []int{404, 409},
 }
 
+// MaxDefinitionsBytes limits the file of ImportDefinitions.
+const MaxDefinitionsBytes = 32 << 20
+
 var ExportDefinitions = Operation[None, DefinitionsFile]{
 	Method: "GET", Path: "/api/v1/definitions",
 	Role: RoleAdmin, Action: "definitions.export",

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,26 +42,8 @@ func NewDefinitionsCommand(std command.Streams, settings *serve.SettingFlags) *c
 		RunE: command.Action(command.NeedSubcommand),
 	}
 	c := command.AddClient(cmd)
-	export := &cobra.Command{
-		Use:   "export [FILE]",
-		Short: "Write the definitions to a file or to standard output",
-		Args:  cobra.MaximumNArgs(1),
-	}
-	export.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
-		var file jsontext.Value
-		if err := command.Call(cmd.Context(), c, command.Undecoded(adminapi.ExportDefinitions), nil, &file); err != nil {
-			return err
-		}
-		if err := file.Indent(jsontext.WithIndent("  ")); err != nil {
-			return err
-		}
-		file = append(file, '\n')
-		if len(args) == 0 || args[0] == "-" {
-			return (&command.Output{Writer: std.Out}).Exact(string(file))
-		}
-		return os.WriteFile(args[0], file, 0o600)
-	})
-	cmd.AddCommand(newDefinitionsApplyCommand(std, c, settings), export, newDefinitionsImportCommand(std, c))
+	cmd.AddCommand(newDefinitionsApplyCommand(std, c, settings), newDefinitionsExportCommand(std, c),
+		newDefinitionsImportCommand(std, c))
 	return cmd
 }
 

@@ -41,7 +41,12 @@ func newScheduleListCommand(std command.Streams, c *command.Client) *cobra.Comma
 	out := command.AddOutput(cmd, std.Out, "table")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
 		all, err := command.FetchList(cmd.Context(), c, adminapi.ListSchedules, new(command.ListFlags),
-			func(p *adminapi.ScheduleList) ([]adminapi.Schedule, string) { return p.Schedules, p.Next },
+			func(p *adminapi.ScheduleList) ([]adminapi.Schedule, string) {
+				for i := 0; i < len(p.Schedules) && out.Format == "table"; i++ {
+					p.Schedules[i].Message = nil // the table omits them, and they can be large
+				}
+				return p.Schedules, p.Next
+			},
 			func(s adminapi.Schedule) string { return s.Name + " " + s.User })
 		if err != nil {
 			return err
