@@ -100,7 +100,8 @@ func TestDeliveryRateCanBeSetOverriddenAndUnset(t *testing.T) {
 		t.Errorf("a rate without a unit returned %s", response)
 	}
 	for key, value := range map[string]string{"queues": "{q: {delivery_rate: 50}}", "policies": "[{match: q, delivery_rate: 50}]"} {
-		wantError(t, configs.Default().Set(key, value), `"50" is not a rate`)
+		c := configs.Default()
+		wantError(t, c.Set(key, value), `"50" is not a rate`)
 	}
 	noError(t, reloadPolicies(t, n, "[{match: q, delivery_rate: 10/min}]"))
 	wantRate("q", "10/m")

@@ -1468,7 +1468,7 @@ components:
           $ref: "#/components/schemas/RawText"
         delay:
           description: The delay that remained at the time of the export.
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         enqueued_at:
           description: An imported message gets a new enqueue time.
@@ -1905,7 +1905,7 @@ components:
           type: string
         ttl:
           description: The time to live with which the message was enqueued. Only peekMessages sets this field.
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         visible_at:
           description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
@@ -1948,11 +1948,11 @@ components:
           type: string
         newer_than:
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         older_than:
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         outcome:
           items:
@@ -2067,7 +2067,7 @@ components:
         delay:
           description: Delivery delay, up to 365d. Defaults to the delay of the queue. FIFO and memory queues reject it.
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         group:
           description: Message group, up to 256 bytes. FIFO queues require it.
@@ -2084,7 +2084,7 @@ components:
         ttl:
           description: Time to live.
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       type: object
     NewUser:
@@ -2786,7 +2786,7 @@ components:
           example: 10s
           type: string
         delivery_rate:
-          description: Maximum rate of deliveries to all consumers together, such as 50/s, 600/m or 100/h (default unlimited).
+          description: Maximum rate of deliveries to all consumers together, such as 50/s, 0.5/s, 10/min or 100/h (default unlimited).
           type: string
         delivery_records:
           description: With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait.
@@ -2957,7 +2957,7 @@ components:
           nullable: true
           type: string
         delivery_rate:
-          description: Maximum rate of deliveries to all consumers together, such as 50/s, 600/m or 100/h (default unlimited).
+          description: Maximum rate of deliveries to all consumers together, such as 50/s, 0.5/s, 10/min or 100/h (default unlimited).
           nullable: true
           type: string
         delivery_records:
@@ -3222,13 +3222,13 @@ components:
         visibility:
           description: How long to hide the messages, up to 12h. Defaults to the visibility timeout of the queue.
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         wait:
           default: 0s
           description: How long to wait for a message, up to 20s.
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       type: object
     RecentTraffic:
@@ -3497,7 +3497,7 @@ components:
           type: string
         period:
           description: Only a client's schedule can have one.
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         queue:
           type: string
@@ -3714,7 +3714,7 @@ components:
         delay:
           description: Not allowed with the actions delete and dead_letter.
           nullable: true
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
         receipt:
           description: The receipt handle of the message.
@@ -6826,13 +6826,13 @@ paths:
         in: query
         name: older_than
         schema:
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       - description: The message was enqueued at most this long ago.
         in: query
         name: newer_than
         schema:
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       - description: The message was dead-lettered from this queue.
         in: query
@@ -7141,13 +7141,13 @@ paths:
         in: query
         name: older_than
         schema:
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       - description: The message was enqueued at most this long ago.
         in: query
         name: newer_than
         schema:
-          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
           type: string
       - description: The message was dead-lettered from this queue.
         in: query
