@@ -10,8 +10,15 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// managementTopic is the topic ActiveMQ.Scheduler.Management, which takes requests to list and remove jobs.
-const managementTopic = "ActiveMQ/Scheduler/Management"
+// The topic ActiveMQ.Scheduler.Management takes requests to list and remove jobs. As in ActiveMQ, so does the queue of that
+// name, which Spring's JmsTemplate addresses by default.
+const (
+	managementTopic = "ActiveMQ/Scheduler/Management"
+	managementQueue = "ActiveMQ.Scheduler.Management"
+)
+
+// JobDestinationProperty names the property of a reply to BROWSE that holds the job's destination, such as "/queue/orders".
+const JobDestinationProperty = "original-destination"
 
 // Values of AMQ_SCHEDULER_ACTION.
 const (
@@ -33,9 +40,13 @@ type jobRequest struct {
 	replyTo Name          // for BROWSE
 }
 
+func (t Target) isManagement() bool {
+	return strings.EqualFold(t.Topic, managementTopic) || strings.EqualFold(t.Queue, managementQueue)
+}
+
 // parseJobRequest returns the arguments of a message that has an action.
 func parseJobRequest(o *Outgoing) (r jobRequest, err error) {
-	if len(o.Targets) != 1 || !strings.EqualFold(o.Targets[0].Topic, managementTopic) {
+	if len(o.Targets) != 1 || !o.Targets[0].isManagement() {
 		return r, fmt.Errorf("AMQ_SCHEDULER_ACTION is %w here: send it to the topic ActiveMQ.Scheduler.Management",
 			ErrUnsupported)
 	}
@@ -84,7 +95,7 @@ func (c *Conn) manageJobs(o *Outgoing) error {
 	if err != nil {
 		return err
 	}
-	if err := c.AuthorizeSend(o.Targets[0]); err != nil {
+	if err := c.AuthorizeSend(Target{Topic: managementTopic}); err != nil {
 		return err
 	}
 	switch o.Repeat.action {
@@ -165,7 +176,7 @@ func jobHeaders(j core.Job) []core.Attribute {
 		headers = append(headers, a)
 	}
 	add(core.ScheduleHeader, j.Name)
-	add("original-destination", to.ReplyTo())
+	add(JobDestinationProperty, to.ReplyTo())
 	if j.Cron != "" {
 		add("AMQ_SCHEDULED_CRON", j.Cron)
 	} else {

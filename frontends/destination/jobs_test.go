@@ -84,6 +84,22 @@ func TestJMSClientRemovesJobsByTheirMessageIDs(t *testing.T) {
 	}
 }
 
+func TestManagementQueueTakesRequests(t *testing.T) {
+	c := newShards(t, 1).jms(0, wire.ConnectionInfo{})
+	replies := c.replyQueue()
+	for _, to := range []wire.Destination{openwiretest.Queue("q"), openwiretest.Topic("a.b")} {
+		must(t, c.Request(c.message(to, "m", jobKinds[0]...)))
+		request := c.message(openwiretest.Queue(managementTopic), "", "AMQ_SCHEDULER_ACTION:BROWSE")
+		request.ReplyTo = replies
+		must(t, c.Request(request))
+		if got := c.expect("m").Message.OriginalDestination; got != to {
+			t.Errorf("the reply has the original destination %v, want %v", got, to)
+		}
+		must(t, c.Request(c.message(openwiretest.Queue(managementTopic), "", "AMQ_SCHEDULER_ACTION:REMOVEALL")))
+	}
+	c.browse(replies, "")
+}
+
 func TestSTOMPClientBrowsesAndRemovesJobs(t *testing.T) {
 	s := newShards(t, 1)
 	conn := s.stomp(0, "")

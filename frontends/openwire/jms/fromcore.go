@@ -171,6 +171,9 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 			if err == nil && p.Name != "" && !d.UnverifiedIdentity(p.Name) {
 				add(p.Name, p.Value)
 			}
+		case role == message.JMSProperty && a.Name == destination.JobDestinationProperty && m.JMSType == "Advisory":
+			m.OriginalDestination = parseReplyTo(string(a.Value)) // a reply to BROWSE, whose type comes first
+			add(a.Name, string(a.Value))
 		case role == message.JMSProperty:
 			if wire.Fits(a.Name) {
 				add(a.Name, destination.PropertyValue(&a))
