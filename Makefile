@@ -133,6 +133,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/jms
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
+	.ci/jars scheduler
 	LEASEMQ_TIER=slow LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
 	LEASEMQ_TIER=integration LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./frontends/bridge
 	.ci/bridge

@@ -6,9 +6,13 @@ public class KahaDBBroker {
         BrokerService broker = new BrokerService();
         broker.setUseJmx(false);
         broker.setAdvisorySupport(false);
+        boolean scheduler = Boolean.getBoolean("scheduler");
+        broker.setSchedulerSupport(scheduler);
         broker.setDataDirectory(args[0]);
         for (int i = 1; i < args.length; i++) {
-            broker.addConnector(args[i]);
+            // By default, AMQP consumers get the sender's bytes, which lack the scheduler's job ID.
+            boolean convert = scheduler && args[i].startsWith("amqp:");
+            broker.addConnector(convert ? args[i] + "&transport.transformer=jms" : args[i]);
         }
         broker.start();
         broker.waitUntilStopped();

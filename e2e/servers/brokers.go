@@ -71,7 +71,7 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 var kahaDBBrokerSource []byte
 
 // ActiveMQFromJARs starts ActiveMQ from the JAR files in the directory jars, with its default KahaDB store in dir. It
-// serves "stomp", "openwire" and "amqp".
+// serves "stomp", "openwire" and "amqp". The Java flag -Dscheduler=true turns on its scheduler.
 func ActiveMQFromJARs(ctx context.Context, dir, jars string, javaFlags ...string) (*Server, error) {
 	ports, err := freePorts(3)
 	if err != nil {
