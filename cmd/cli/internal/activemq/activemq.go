@@ -126,20 +126,6 @@ func (c *converter) reportDefaults() {
 	}
 }
 
-// scheduler reports how delays differ, with or without schedulerSupport.
-func (c *converter) scheduler() {
-	if c.broker.flag("schedulerSupport", false) {
-		c.broker.attribute("schedulerSupport").note(notes.Changed,
-			"schedulerSupport of broker: ActiveMQ reads cron expressions in its host's time zone, and LeaseMQ in UTC; "+
-				"if clients send AMQ_SCHEDULED_CRON, set schedule_zone in broker.yaml to that zone, such as Europe/Berlin")
-		c.broker.attribute("schedulerSupport").note(notes.NotSupported,
-			"schedulerSupport of broker: AMQ_SCHEDULED_CRON together with a delay, a period or a repeat count is refused")
-	} else {
-		c.broker.note(notes.Changed,
-			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")
-	}
-}
-
 // set sets a key such as "storage.dir".
 func (c *converter) set(key string, value any) { c.settings = with(c.settings, key, value) }
 
