@@ -147,13 +147,17 @@ func (m *mMessage) before(n *mMessage) bool {
 	return m.seq < n.seq
 }
 
+// dueAt returns when the message's delay ends, or when it was sent if it has none.
+func (m *mMessage) dueAt() int64 {
+	if m.q.fifo() {
+		return m.sentAt + m.q.cfg().Delay.Milliseconds()
+	}
+	return max(m.sentAt, m.due)
+}
+
 func (m *mMessage) expired(now int64) bool {
 	keep := m.q.cfg().Retention.Milliseconds()
-	due := max(m.sentAt, m.due)
-	if m.q.fifo() {
-		due = m.sentAt + m.q.cfg().Delay.Milliseconds()
-	}
-	return m.expires != 0 && m.expires <= now || keep > 0 && due+keep <= now
+	return m.expires != 0 && m.expires <= now || keep > 0 && m.dueAt()+keep <= now
 }
 
 // mayBeReady reports whether m might be ready for delivery. mustBeReady reports whether m is certainly ready. The two

@@ -358,6 +358,7 @@ func (r *modelRun) deadLetter(m *mMessage, to *mQueue, reason core.DeadLetterRea
 	m.renewed = m.renewed || to.cfg().Retention > 0 && !likeSQS
 	from := m.q
 	r.finish(m, message.DeadLettered)
+	m.sentAt = max(m.sentAt, min(m.dueAt(), now)) // a delay is no part of the age that the message keeps
 	r.byID[m.id] = append(r.byID[m.id], m)
 	m.dead.Source, m.dead.Reason = from.name, reason
 	m.prior += m.state.Receives
