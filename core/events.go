@@ -200,7 +200,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
 	stalled := now-since >= stalledAfterMS && q.lanes.Available() &&
-		len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused() && q.dispatch.Waiters.Paced.Len == 0
+		len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused() && q.dispatch.Waiters.Paced.Len() == 0
 	fullSubscription := full && q.engine.names.reservedQueue(q.name)
 	stalledSubscriber := stalled && s.subscribed(q)
 	if fullSubscription || stalledSubscriber {

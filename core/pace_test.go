@@ -166,17 +166,21 @@ func (p *pacedQueue) takeReceives() (n int) {
 
 func longPolls() core.ReceiveOptions { return core.ReceiveOptions{Max: 10, Wait: 20 * time.Second} }
 
+func singlePolls() core.ReceiveOptions { return core.ReceiveOptions{Wait: 20 * time.Second} }
+
 func TestRateSpacesDeliveries(t *testing.T) {
 	for _, subscribe := range []bool{false, true} {
 		withPacedQueue(t, settings.KindStandard, "50/s", func(p *pacedQueue) {
 			p.fill(1000)
-			o := longPolls()
+			o := singlePolls()
 			if subscribe {
 				o = p.subscriber(core.AttachOptions{})
 			}
 			p.consume(o)
 			p.expect(0, 0, 6)
-			p.expect(6*time.Second, 0, 300)
+			for range 300 {
+				p.expect(20*time.Millisecond, 0, 1)
+			}
 			p.expectPeak(56)
 		})
 	}
@@ -185,7 +189,7 @@ func TestRateSpacesDeliveries(t *testing.T) {
 func TestRateIsSharedInTurns(t *testing.T) {
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority, settings.KindFIFO} {
 		withPacedQueue(t, kind, "50/s", func(p *pacedQueue) {
-			p.consume(longPolls())
+			p.consume(singlePolls())
 			p.consume(p.subscriber(core.AttachOptions{}))
 			p.consume(core.ReceiveOptions{Max: 1, Owner: p.client.NewOwner()}) // as a trigger
 			if kind == settings.KindFIFO {
@@ -238,13 +242,13 @@ func TestRateLeavesWaitingConsumersIdle(t *testing.T) {
 func TestRateGivesShortPollsWhatIsLeft(t *testing.T) {
 	withPacedQueue(t, settings.KindStandard, "50/s", func(p *pacedQueue) {
 		p.fill(1000)
-		for _, want := range []int{6, 6} {
+		for _, want := range []int{10, 10} {
 			if got := p.poll(core.ReceiveOptions{Max: 10}); len(got) != want {
 				p.t.Errorf("a short poll got %d messages, want %d", len(got), want)
 			}
 			time.Sleep(time.Second)
 		}
-		p.consume(longPolls())
+		p.consume(singlePolls())
 		for range 100 {
 			time.Sleep(7 * time.Millisecond)
 			synctest.Wait()
@@ -264,7 +268,7 @@ func TestRateIgnoresSelectorsThatMatchNothing(t *testing.T) {
 			p.must(nil, err)
 			p.consume(o)
 		}
-		p.consume(longPolls())
+		p.consume(singlePolls())
 		p.fill(1000)
 		p.expect(6*time.Second, 4, 0, 153, 153)
 		if n := p.takeReceives(); n > 2*306 {
@@ -284,7 +288,7 @@ func TestRateKeepsThePrecedenceOfConsumers(t *testing.T) {
 		})
 	}
 	withPacedQueue(t, settings.KindStandard, "50/s", func(p *pacedQueue) {
-		p.consume(longPolls())
+		p.consume(singlePolls())
 		p.fill(1000)
 		p.consume(p.subscriber(core.AttachOptions{Priority: -1}))
 		p.expect(2*time.Second, 0, 106, 0)

@@ -302,7 +302,7 @@ func (q *queue) evict() {
 	consumed := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0
 	awaitsExpiry := q.expiryScanAt != 0 && q.journal.State.Messages > 0
 	busy := q.memory != nil || consumed || len(q.dedup) > 0 || q.journal.Busy() || awaitsExpiry
-	limitsRate := !q.pace.allows(e.clock.Now()) // a reloaded queue would deliver at once
+	limitsRate := q.pace.remembers(e.clock.Now()) // a reloaded queue would deliver at once
 	if q.lanes.Closed || busy || limitsRate || q.idleSweeps < evictAfter || !e.queues.removeUnused(q) {
 		return
 	}

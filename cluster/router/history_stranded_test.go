@@ -45,9 +45,9 @@ func TestStrandedDeadLettersShareTheDeliveryRate(t *testing.T) {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
-		// Each partition may add its unused allowance and one message.
-		if delivered < 40 || delivered > 44 {
-			s.t.Errorf("the partitions delivered %d messages in 2 s, want 40 to 44", delivered)
+		// Together, the partitions deliver at most 23 messages in a second.
+		if delivered < 40 || delivered > 46 {
+			s.t.Errorf("the partitions delivered %d messages in 2 s, want 40 to 46", delivered)
 		}
 	})
 }

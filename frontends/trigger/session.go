@@ -190,7 +190,7 @@ func (s *session) idle(ctx context.Context, err error) {
 // if there are none. The caller must pass a batch to finish.
 func (s *session) receive(ctx context.Context, o core.ReceiveOptions) (_ *batch, err error) {
 	if s.attachment == nil {
-		if s.attachment, err = s.client.Attach(s.Queue, core.AttachOptions{}); err != nil {
+		if s.attachment, err = s.client.Attach(s.Queue, core.AttachOptions{Batches: true}); err != nil {
 			return nil, err
 		}
 	}

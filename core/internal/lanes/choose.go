@@ -16,8 +16,8 @@ type Search struct {
 	// Waits means that the receive can wait for its turn. Otherwise it yields only to an exclusive subscriber, because its
 	// caller would conclude that the queue is empty.
 	Waits bool
-	// OutOfTurn means that the queue has a delivery rate, and that other receives go first; see Dispatcher.HasTurn.
-	OutOfTurn bool
+	// Allowance is how many messages the queue's delivery rate lets the receive take.
+	Allowance int
 	Now       int64 // Unix milliseconds
 
 	cursor      *SelectorCursor

@@ -159,7 +159,7 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 	ls := dp.lanes
 	waiting := dp.BlockedGroups(mu)
 	// If only receives with a selector are waiting, a FIFO group is also blocked by a first message that none matches.
-	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len+dp.Waiters.Paced.Len == 0 {
+	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len+dp.Waiters.Paced.Len() == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
 			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
 				waiting[l] = l.Count

@@ -14,7 +14,7 @@ type waitQueue struct {
 	Plain   waiterList // receives that accept any message
 	Sticky  waiterList // receives of sticky consumers that have no selector
 	Standby waiterList // receives from a paused queue, and of subscribers over which another one has precedence
-	Paced   waiterList // receives that have found a message, and wait for the queue's delivery rate
+	Paced   pacedLines // receives that have found a message, and wait for the queue's delivery rate
 	Wakeups wakeups
 }
 
@@ -316,7 +316,7 @@ func firstActive(list *waiterList) *Waiter {
 
 // Parked returns the number of receives that are waiting for messages.
 func (dp *Dispatcher) Parked() int {
-	n := dp.Waiters.Plain.Len + dp.Waiters.Sticky.Len + dp.Waiters.Paced.Len
+	n := dp.Waiters.Plain.Len + dp.Waiters.Sticky.Len + dp.Waiters.Paced.Len()
 	for _, v := range dp.Selectors.Cursors {
 		n += v.Waiters.Len
 	}
@@ -415,51 +415,28 @@ func (dp *Dispatcher) WakeAll() {
 	dp.Waiters.signalAll(&dp.Waiters.Plain)
 	dp.Waiters.signalAll(&dp.Waiters.Sticky)
 	dp.Waiters.signalAll(&dp.Waiters.Standby)
-	dp.Waiters.signalAll(&dp.Waiters.Paced)
+	dp.Waiters.signalAll(&dp.Waiters.Paced.Singles)
+	dp.Waiters.signalAll(&dp.Waiters.Paced.Batches)
 	for _, v := range dp.Selectors.Cursors {
 		dp.Waiters.signalAll(&v.Waiters)
 	}
 }
 
-// HasTurn reports whether a receive, whose waiter w may be nil, may use what the delivery rate allows now. Receives that
-// have been waiting go first.
-func (dp *Dispatcher) HasTurn(w *Waiter) bool {
-	woken := w != nil && w.Woken
-	return woken || dp.Waiters.Paced.Len+dp.Waiters.Wakeups.Waiters == 0
-}
-
-// AwaitRate makes w, which may be nil, wait for WakePaced, after the search s has ended with OverRate.
-func (dp *Dispatcher) AwaitRate(w *Waiter, s *Search) {
-	dp.skipPoison = s.skipPoison // only deliveries count for the alternation in Next
-	paced := &dp.Waiters.Paced
-	woken := w != nil && w.Woken
-	if woken && !dp.Waiters.heldBack(w) {
-		dp.Forward(w) // the other waiters must get in line too, because w may leave before its turn
-	}
-	switch {
-	case w == nil || w.Last:
-	case woken && w.List == paced:
-		dp.Waiters.ParkAgain(paced, w)
-	default:
-		dp.Waiters.Park(paced, w)
-	}
-	dp.WakeSkipped()
-}
-
-// WakePaced wakes the receive that has waited longest for the delivery rate. There must be one.
-func (dp *Dispatcher) WakePaced() { dp.Waiters.signalOne(dp.Waiters.Paced.First, 1) }
-
 // heldBack reports whether w is waiting, or last waited, for something other than a message.
-func (wq *waitQueue) heldBack(w *Waiter) bool { return w.List == &wq.Standby || w.List == &wq.Paced }
+func (wq *waitQueue) heldBack(w *Waiter) bool {
+	return w.List == &wq.Standby || w.List == &wq.Paced.Singles || w.List == &wq.Paced.Batches
+}
 
 // firstPoller returns the first waiting receive that is not passive, and has no selector or sticky consumer, or nil.
 func (wq *waitQueue) firstPoller() *Waiter {
 	if w := firstActive(&wq.Plain); w != nil {
 		return w
 	}
-	for w := wq.Paced.First; w != nil; w = w.Next {
-		if d := &w.Demand; !d.Passive && d.Selector == nil && d.Holder == nil {
-			return w
+	for _, line := range []*waiterList{&wq.Paced.Singles, &wq.Paced.Batches} {
+		for w := line.First; w != nil; w = w.Next {
+			if d := &w.Demand; !d.Passive && d.Selector == nil && d.Holder == nil {
+				return w
+			}
 		}
 	}
 	return nil
