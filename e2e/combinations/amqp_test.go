@@ -122,6 +122,11 @@ func (c *amqpClient) send(to destination, m message) error {
 	if m.delay > 0 {
 		annotations = append(annotations, wire.Symbol("x-opt-delivery-delay"), wire.AppendNumber(nil, wire.CodeLong, uint64(m.delay.Milliseconds())))
 	}
+	if m.repeats {
+		annotations = append(annotations,
+			wire.Symbol("x-opt-delivery-period"), wire.AppendNumber(nil, wire.CodeLong, uint64(schedulePeriod.Milliseconds())),
+			wire.Symbol("x-opt-delivery-repeat"), wire.AppendNumber(nil, wire.CodeLong, scheduleRepeats))
+	}
 	fields := make([]wire.Value, amqpGroupID+1)
 	fields[amqpTo] = amqptest.String(cmp.Or[any](to.address, amqpAddress(to)).(string))
 	if m.group != "" {

@@ -103,6 +103,7 @@ type broker struct {
 	t         *testing.T
 	engines   []*core.Engine
 	admin     *core.Client
+	operator  *core.Client                            // may also use histories
 	listeners []map[string]*frontendtest.PipeListener // by shard and protocol
 	conns     []net.Conn
 }
@@ -139,6 +140,7 @@ func startBroker(t *testing.T, sharded bool) *broker {
 		b.engines = []*core.Engine{frontendtest.NewEngine(t, hooks)}
 	}
 	b.admin = b.engines[0].Client(core.Principal{Broker: true})
+	b.operator = b.engines[0].Client(core.Principal{Broker: true, Operator: true})
 	ctx, stop := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	for shard, engine := range b.engines {
@@ -170,7 +172,7 @@ func (b *broker) check(err error) {
 var defaultConfig = sync.OnceValue(func() configs.Config { return configs.Default() })
 
 // configure validates and installs a policy as a node does, and creates the queue that has the destination's name.
-func (b *broker) configure(p configs.Policy, to destination) error {
+func (b *broker) configure(p configs.Policy, to destination, own configs.Queue) error {
 	config := defaultConfig()
 	config.Policies = []configs.Policy{p}
 	compiled, err := queuesettings.CompilePolicies(config.Policies, nil)
@@ -180,7 +182,7 @@ func (b *broker) configure(p configs.Policy, to destination) error {
 	for _, e := range b.engines {
 		e.SetPolicies(compiled)
 	}
-	cfg, err := queuesettings.Declared(configs.Queue{PublishTopic: to.topic}).NewConfig(to.name, nil)
+	cfg, err := queuesettings.Declared(own).NewConfig(to.name, nil)
 	if err != nil {
 		return err
 	}

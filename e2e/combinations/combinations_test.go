@@ -34,9 +34,12 @@ func combinations() (all []features) {
 	all = []features{
 		deadLetters | exclusive | prefetch1, deadLetters | groups | prefetch1, deadLetters | durable | prefetch1,
 		deadLetters | exclusive | transactions, deadLetters | groups | transactions,
+		history | otherShard, deliveryRate | otherShard, schedules | otherShard,
 	}
-	for f := range features(1) << len(featureNames) {
-		if bits.OnesCount32(uint32(f)) <= 2 || routing.has(f) {
+	for f := range otherShard {
+		unmodeled := f == schedules|sizeLimits // the documentation does not say when a full queue's run is retried
+		inScope := bits.OnesCount32(uint32(f)) <= 2 || routing.has(f)
+		if inScope && !unmodeled {
 			all = append(all, f)
 		}
 	}
@@ -108,7 +111,7 @@ func protocolPairs(f features, everyPair bool) (pairs [][2]*driver) {
 // runScenarios runs a combination with the given senders and receivers, and returns the refusals.
 func runScenarios(t *testing.T, f features, pairs [][2]*driver) (refusals []*refusal) {
 	t.Cleanup(func() { time.Sleep(11 * time.Second) }) // fasthttp's worker pool checks for shutdown every 10 s
-	b := startBroker(t, f.has(partitions))
+	b := startBroker(t, f.sharded())
 	for _, pair := range pairs {
 		name := pair[0].name + "-to-" + pair[1].name
 		s := &scenario{features: f, broker: b, sender: pair[0], receiver: pair[1], to: f.destination(name)}

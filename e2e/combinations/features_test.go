@@ -4,6 +4,8 @@
 // time. A reference model (model_test.go) checks every delivery. The broker must either behave as the model says, or
 // refuse the combination with a reason. The refusals are listed in docs/reference/combinations.md, which -update regenerates.
 //
+// SNS and triggers need a broker process; see services_test.go.
+//
 // To test a new protocol, write a driver and add it to the function drivers.
 package combinations
 
@@ -38,12 +40,18 @@ const (
 	temporary
 	durable
 	partitions
+	history
+	deliveryRate
+	schedules
+	// otherShard means that the queue is on shard 0, and that some clients connect to shard 1. It is paired only with
+	// the features that need shard 0.
+	otherShard
 )
 
 var featureNames = []string{
 	"FIFO", "priority", "groups", "selectors", "exclusive consumers", "consumer priority", "prefetch 0", "prefetch 1",
 	"message delay", "queue delay", "time to live", "retention", "redelivery", "dead letters", "transactions", "size limits",
-	"temporary queues", "durable subscriptions", "partitions",
+	"temporary queues", "durable subscriptions", "partitions", "history", "delivery rate", "schedules", "other shards",
 }
 
 // has reports whether f includes all of the given features.
@@ -69,6 +77,10 @@ const (
 	maxReceives     = 6           // enough to make a poison message
 	maxMessages     = 8
 	maxMessageSize  = 1024
+	ratePerSecond   = 4
+	scheduleDelay   = 2500 * time.Millisecond // ends while a scenario waits, so that no send competes with the run
+	schedulePeriod  = 5 * time.Minute         // longer than a scenario takes before it waits for the second runs
+	scheduleRepeats = 100
 )
 
 // destination returns a destination of the kind that the features need.
@@ -115,9 +127,32 @@ func (f features) policy(to destination) configs.Policy {
 	}
 	if f.has(partitions) {
 		p.Shards = &configs.ShardSet{All: true}
+	} else {
+		f.addShardZeroSettings(&p.Queue)
 	}
 	return p
 }
+
+// ownSettings returns the settings of the queue itself. A policy would skip those that need shard 0, instead of failing.
+func (f features) ownSettings(to destination) configs.Queue {
+	q := configs.Queue{PublishTopic: to.topic}
+	if f.has(partitions) && f&(history|deliveryRate) != 0 {
+		q.Shards = &configs.ShardSet{All: true}
+		f.addShardZeroSettings(&q)
+	}
+	return q
+}
+
+func (f features) addShardZeroSettings(q *configs.Queue) {
+	if f.has(history) {
+		q.History = new(time.Hour)
+	}
+	if f.has(deliveryRate) {
+		q.DeliveryRate = new(fmt.Sprint(ratePerSecond, "/s"))
+	}
+}
+
+func (f features) sharded() bool { return f.has(partitions) || f.has(otherShard) }
 
 // message is what a sender sends.
 type message struct {
@@ -126,6 +161,7 @@ type message struct {
 	priority     int    // 0 to send none
 	delay, ttl   time.Duration
 	oversized    bool
+	repeats      bool // after its delay, scheduleRepeats times with schedulePeriod
 	failures     int  // how often consumers reject the message before they accept it
 	request      bool // create the connection's temporary queue, and name it as the reply address
 }
@@ -154,6 +190,10 @@ func (f features) message(i int) message {
 	}
 	if f.has(delay) && i%3 == 1 {
 		m.delay = messageDelay
+	}
+	if f.has(schedules) && (i%5 == 1 || i%5 == 2) {
+		m.repeats = true
+		m.delay = scheduleDelay
 	}
 	if f.has(expiry) && i%2 == 1 {
 		m.ttl = timeToLive

@@ -20,6 +20,10 @@ type model struct {
 	consumers []*consumer // in the order in which they subscribed
 	owners    map[groupKey]*consumer
 	settling  *consumer // has just made room for a message, which the broker may notice after other effects
+
+	runs       []run       // of schedules, in the order in which they are due
+	pastRuns   int         // how many of them are in messages
+	deliveries []time.Time // for the delivery rate
 }
 
 // traits are the documented differences between the protocols' consumers.
@@ -103,6 +107,9 @@ func (m *stored) ready(at moment) bool {
 
 // send checks the response to sending messages atomically through a shard, and stores them if they were accepted.
 func (q *model) send(batch []message, shard int, sentAt time.Time, response error) error {
+	if q.has(otherShard) {
+		shard = 0
+	}
 	accepted, full, tooLarge := len(q.messages), false, false
 	for _, m := range batch {
 		partition := shard
@@ -112,7 +119,9 @@ func (q *model) send(batch []message, shard int, sentAt time.Time, response erro
 		// Expired messages count toward the limit until the broker gets around to removing them.
 		full = full || !q.hasRoom(partition, response != nil)
 		tooLarge = tooLarge || m.oversized
-		if !m.oversized {
+		if m.repeats {
+			q.runs = append(q.runs, run{m, sentAt.Add(m.delay)})
+		} else if !m.oversized {
 			q.store(m, partition, sentAt)
 		}
 	}
@@ -151,7 +160,7 @@ func (q *model) store(m message, partition int, sentAt time.Time) {
 	if m.ttl > 0 {
 		m.ttl += m.delay // the time to live starts after the sender's delay
 	}
-	if q.has(queueDelay) {
+	if q.has(queueDelay) && !m.repeats { // a schedule's delay replaces the queue's
 		m.delay = cmp.Or(m.delay, defaultDelay)
 	}
 	if q.has(retention) {
@@ -258,11 +267,15 @@ func (q *model) keepsPlace(c *consumer, m *stored) bool {
 
 // deliver records a delivery to c, or returns why it is wrong.
 func (q *model) deliver(c *consumer, d delivery) error {
-	i := slices.IndexFunc(q.messages, func(m *stored) bool { return m.id == d.id })
-	if i < 0 {
+	q.storeRuns(d.at.Add(slack))
+	m := q.latest(d.id)
+	if m == nil {
 		return errors.New("the queue should not have it")
 	}
-	m, certain := q.messages[i], moment{d.at, true}
+	if err := q.checkRate(d.at); err != nil {
+		return err
+	}
+	certain := moment{d.at, true}
 	if why := q.obstacle(c, m, certain.opposite()); why != "" {
 		return errors.New(why)
 	}
@@ -281,6 +294,7 @@ func (q *model) deliver(c *consumer, d delivery) error {
 	}
 	m.holder, m.changedAt, m.credited = c, d.at, false
 	m.deliveries++
+	q.deliveries = append(q.deliveries, d.at)
 	c.held = append(c.held, m)
 	c.requested--
 	if m.group != "" && q.protocol.ordered && !q.has(fifo) {
@@ -289,8 +303,22 @@ func (q *model) deliver(c *consumer, d delivery) error {
 	return nil
 }
 
+// latest returns the newest message with the given ID, or nil. Runs and replayed copies have the ID of an earlier message.
+func (q *model) latest(id string) *stored {
+	for _, m := range slices.Backward(q.messages) {
+		if m.id == id {
+			return m
+		}
+	}
+	return nil
+}
+
 // checkIdle returns an error if a consumer is waiting for a message that it could have.
 func (q *model) checkIdle() error {
+	q.storeRuns(time.Now().Add(-slack))
+	if q.mayAwaitRate(time.Now()) {
+		return nil
+	}
 	for _, c := range q.consumers {
 		for _, m := range q.messages {
 			if q.obstacle(c, m, moment{time.Now(), true}) == "" {
@@ -360,8 +388,11 @@ func (q *model) leave(c *consumer) {
 	}
 }
 
-// busy reports whether a message is in flight or delayed.
+// busy reports whether a message is in flight or delayed, also by a schedule or the delivery rate.
 func (q *model) busy() bool {
+	if q.pastRuns < len(q.runs) || q.mayAwaitRate(time.Now()) {
+		return true
+	}
 	return slices.ContainsFunc(q.messages, func(m *stored) bool {
 		return m.holder != nil || m.delayed && !m.gone() && time.Since(m.due) < slack
 	})

@@ -25,7 +25,7 @@ func mqttDriver() *driver {
 		},
 		traits: traits{resends: true},
 		cannotSend: map[features]string{
-			priority: absent, groups: absent, delay: absent, transactions: absent, temporary: absent,
+			priority: absent, groups: absent, delay: absent, transactions: absent, temporary: absent, schedules: absent,
 			fifo | durable: "the topic is the group",
 		},
 		cannotReceive: map[features]string{

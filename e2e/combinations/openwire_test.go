@@ -100,6 +100,11 @@ func (c *openWireClient) send(to destination, m message) (err error) {
 	if m.delay > 0 {
 		properties = append(properties, wire.Property{Name: "AMQ_SCHEDULED_DELAY", Value: m.delay.Milliseconds()})
 	}
+	if m.repeats {
+		properties = append(properties,
+			wire.Property{Name: "AMQ_SCHEDULED_PERIOD", Value: schedulePeriod.Milliseconds()},
+			wire.Property{Name: "AMQ_SCHEDULED_REPEAT", Value: int32(scheduleRepeats)})
+	}
 	if m.ttl > 0 {
 		cmd.Expiration = cmd.Timestamp + m.ttl.Milliseconds()
 	}

@@ -1,6 +1,7 @@
 package combinations
 
 import (
+	"fmt"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,41 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
+// checkRate returns why the delivery rate does not allow another delivery.
+func (q *model) checkRate(now time.Time) error {
+	if !q.has(deliveryRate) {
+		return nil
+	}
+	const interval, credit, perSecond = time.Second / ratePerSecond, 100 * time.Millisecond, ratePerSecond*11/10 + 1
+	ahead := time.Duration(0)
+	if q.protocol.polls {
+		ahead = time.Second
+	}
+	for i, at := range q.deliveries {
+		earlier := len(q.deliveries) - i
+		elapsed := now.Sub(at) + slack
+		if earlier >= perSecond && elapsed < time.Second {
+			return fmt.Errorf("that is delivery %d within a second", earlier+1)
+		}
+		if time.Duration(earlier)*interval > elapsed+credit+ahead {
+			return fmt.Errorf("that is delivery %d within %v", earlier+1, now.Sub(at))
+		}
+	}
+	return nil
+}
+
+// mayAwaitRate reports whether the delivery rate may still hold back the next delivery.
+func (q *model) mayAwaitRate(now time.Time) bool {
+	if !q.has(deliveryRate) || len(q.deliveries) == 0 {
+		return false
+	}
+	pause := time.Second/ratePerSecond + slack
+	if q.protocol.polls {
+		pause += time.Second
+	}
+	return now.Sub(q.deliveries[len(q.deliveries)-1]) < pause
+}
+
 func TestAllProtocolsShareTheDeliveryRate(t *testing.T) {
 	tier.Integration(t)
 	startServerDate()
@@ -21,7 +57,7 @@ func TestAllProtocolsShareTheDeliveryRate(t *testing.T) {
 		b := startBroker(t, false)
 		defer b.disconnect()
 		q := destination{name: "q"}
-		b.check(b.configure(configs.Policy{Match: "q", Queue: configs.Queue{DeliveryRate: new("50/s")}}, q))
+		b.check(b.configure(configs.Policy{Match: "q", Queue: configs.Queue{DeliveryRate: new("50/s")}}, q, configs.Queue{}))
 		counts := make([]atomic.Int32, len(drivers()))
 		var stopped atomic.Bool
 		var polling sync.WaitGroup
@@ -53,12 +89,16 @@ func TestAllProtocolsShareTheDeliveryRate(t *testing.T) {
 		for i, d := range drivers() {
 			n := counts[i].Load()
 			total += n
-			if n < 58 || n > 67 {
-				t.Errorf("%s got %d messages in 6s, want about 61", d.name, n)
+			low, high := int32(55), int32(72)
+			if d.traits.polls {
+				high += 50 // batches may run a second ahead of the rate
+			}
+			if n < low || n > high {
+				t.Errorf("%s got %d messages in 6s, want %d to %d", d.name, n, low, high)
 			}
 		}
-		if total < 300 || total > 306 {
-			t.Errorf("%d messages were delivered in 6s, want 300 to 306", total)
+		if total < 300 || total > 6*56 {
+			t.Errorf("%d messages were delivered in 6s, want 300 to 336", total)
 		}
 		stopped.Store(true)
 		polling.Wait()

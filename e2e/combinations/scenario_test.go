@@ -69,17 +69,20 @@ func (s *scenario) run() error {
 
 	// A new consumer gets what the others could not take, and nothing that they acknowledged.
 	if last := (options{prefetch: 3}); s.owner == nil {
-		for len(s.sessions) > 0 && s.err == nil {
-			s.leave(s.sessions[0])
-			s.drain()
-		}
+		s.leaveAll()
 		if s.has(durable) {
 			last = s.consumers()[0]
 		}
 		s.join(last)
 		s.drain()
 	}
+	if s.has(schedules) {
+		s.consumeAgain("wait for the second runs", s.awaitSecondRuns)
+	}
 	s.checkDeadLetters()
+	if s.has(history) {
+		s.checkHistory()
+	}
 	s.broker.disconnect()
 	return s.err
 }
@@ -148,7 +151,7 @@ func (s *scenario) checkArrivals() error {
 
 // prepare configures the broker, and creates the destination.
 func (s *scenario) prepare() {
-	s.do("Configuration", "configure", func() error { return s.broker.configure(s.policy(s.to), s.to) })
+	s.do("Configuration", "configure", func() error { return s.broker.configure(s.policy(s.to), s.to, s.ownSettings(s.to)) })
 	if s.has(temporary) {
 		// As in a request and reply, the sender learns the address from a message.
 		requests := destination{name: s.to.name}
@@ -170,7 +173,7 @@ func (s *scenario) prepare() {
 
 // shard spreads the clients over the shards.
 func (s *scenario) shard(d *driver, n int) int {
-	if s.has(partitions) && !d.homeShardOnly {
+	if s.sharded() && !d.homeShardOnly {
 		return n % 2
 	}
 	return 0
@@ -266,6 +269,24 @@ func (s *scenario) leave(c *session) {
 		s.model.leave(c.consumer)
 		return c.client.close()
 	})
+}
+
+// leaveAll ends one consumer after the other.
+func (s *scenario) leaveAll() {
+	for len(s.sessions) > 0 && s.err == nil {
+		s.leave(s.sessions[0])
+		s.drain()
+	}
+}
+
+// consumeAgain runs a step that refills the queue while it has no consumers, and then lets new ones drain it.
+func (s *scenario) consumeAgain(what string, refill func() error) {
+	s.leaveAll()
+	s.do("Operator", what, refill)
+	for _, o := range s.consumers() {
+		s.join(o)
+	}
+	s.drain()
 }
 
 // restartOne replaces the last consumer that holds messages, after a pause. A temporary queue would end with its consumers.

@@ -26,7 +26,7 @@ func sqsDriver() *driver {
 			return &sqsClient{conn: conn, in: bufio.NewReader(conn)}, nil
 		},
 		traits:     traits{polls: true},
-		cannotSend: map[features]string{priority: absent, expiry: absent, transactions: absent, temporary: absent},
+		cannotSend: map[features]string{priority: absent, expiry: absent, transactions: absent, temporary: absent, schedules: absent},
 		cannotReceive: map[features]string{
 			selectors: noSubscription, exclusive: noSubscription, consumerPriority: noSubscription,
 			transactions: absent, temporary: absent, durable: absent,

@@ -90,6 +90,10 @@ func (c *stompClient) send(to destination, m message) error {
 		"destination": cmp.Or[any](to.address, stompName(to)), "JMSXGroupID": m.group, "color": m.color, "priority": m.priority,
 		"AMQ_SCHEDULED_DELAY": m.delay.Milliseconds(), "ttl": m.ttl.Milliseconds(),
 	}
+	if m.repeats {
+		headers["AMQ_SCHEDULED_PERIOD"] = schedulePeriod.Milliseconds()
+		headers["AMQ_SCHEDULED_REPEAT"] = scheduleRepeats
+	}
 	if !m.request {
 		return c.do(frame.Send, m.body(), headers)
 	}
