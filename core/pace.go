@@ -25,7 +25,7 @@ type pace struct {
 	limit    int           // the most deliveries in any second
 
 	all     slot         // the latest slot that a delivery has used
-	singles slot         // what all would be without the batches
+	singles slot         // like all, but counts only single deliveries
 	recent  []paceRecord // the deliveries of the last window and its margin, oldest first
 	total   int64        // deliveries so far
 

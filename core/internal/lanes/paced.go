@@ -32,8 +32,8 @@ func (l *pacedLines) StartsBatches(w *Waiter) bool {
 	return l.Batches.Len == 0 && !returns
 }
 
-// HasTurn reports whether a receive, whose waiter w may be nil, may use what the delivery rate allows now. Receives that
-// have been waiting go first, unless they are in the other line and that line comes second.
+// HasTurn reports whether a receive may use the delivery rate's current allowance. Its waiter w may be nil. Receives
+// that have been waiting go first, unless they are in the other line and that line comes second.
 func (dp *Dispatcher) HasTurn(w *Waiter, batch, singlesFirst bool) bool {
 	if w != nil && w.Woken {
 		return true
