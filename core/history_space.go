@@ -25,12 +25,14 @@ const (
 
 // historyTable knows the size of every history, and makes the histories yield their space to live messages.
 type historyTable struct {
-	space         func() (used, free int64) // Options.Space; may be nil
-	maxBytes      int64                     // of all histories, whatever the free space
-	maxBatchBytes int                       // of the entries with content in one Change
+	space         func() (used, free int64)                 // Options.Space; may be nil
+	reclaim       func(cancel <-chan struct{}, bytes int64) // Options.Reclaim; may be nil
+	maxBytes      int64                                     // of all histories, whatever the free space
+	maxBatchBytes int                                       // of the entries with content in one Change
 
 	started sync.Once
 	total   atomic.Int64 // sum of bytes
+	dropped atomic.Int64 // bytes of the entries that have been removed since the last reclaim
 	limit   atomic.Int64 // bytes that one history may keep
 	skipped atomic.Int64 // see Engine.SkippedHistoryEntries
 
@@ -38,12 +40,16 @@ type historyTable struct {
 	batch      uint64
 	batchBytes int
 
-	mu    sync.Mutex       // no other lock is taken while mu is held
-	bytes map[string]int64 // by the name of the source
+	mu      sync.Mutex       // no other lock is taken while mu is held
+	bytes   map[string]int64 // by the name of the source
+	running *historyReclaim  // the latest; nil before the first
 }
 
 func (t *historyTable) init(o *Options, limits commitLimits) {
 	t.space = o.Space
+	if o.Space != nil {
+		t.reclaim = o.Reclaim
+	}
 	t.maxBytes = cmp.Or(o.OfflineBytes, math.MaxInt64) // storage.max_size may have been removed from a broker on a database
 	t.maxBatchBytes = min(limits.messages, defaultFanoutBytes)
 	t.limit.Store(math.MaxInt64)
@@ -81,7 +87,11 @@ func (t *historyTable) hasEntries(source string) bool {
 func (t *historyTable) resize(source string, bytes int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.total.Add(bytes - t.bytes[source])
+	growth := bytes - t.bytes[source]
+	t.total.Add(growth)
+	if growth < 0 && t.reclaim != nil {
+		t.dropped.Add(-growth)
+	}
 	t.bytes[source] = bytes
 }
 
@@ -108,7 +118,9 @@ func (t *historyTable) fitsBatch(batch *commit.Batch, size int) bool {
 // spaceForMessages is like Options.Space, but counts the space that the histories would yield as free.
 func (t *historyTable) spaceForMessages() (used, free int64) {
 	used, free = t.space()
-	yielded := min(t.total.Load(), max(free, 0)/historyParts, used)
+	owed, _ := t.owed()
+	yielded := min(t.total.Load(), max(free, 0)/historyParts)
+	yielded = min(yielded+min(owed, max(free, 0)), used) // producers wait while more is owed
 	return used - yielded, free + yielded
 }
 
@@ -123,15 +135,19 @@ func (t *historyTable) start(e *Engine) {
 				for _, source := range t.updateLimit() {
 					e.trimQueue(historyName(source))
 				}
+				t.reclaimIfDue(e)
 			}
 		})
 	})
 }
 
+// allowed returns the bytes that all histories together may keep.
+func (t *historyTable) allowed(free int64) int64 { return min(max(free, 0)/historyParts, t.maxBytes) }
+
 // updateLimit sets the limit so that the largest histories give way first. It returns the sources of those that exceed it.
 func (t *historyTable) updateLimit() (exceeding []string) {
 	used, free := t.space()
-	allowed := min(max(free, 0)/historyParts, t.maxBytes)
+	allowed := t.allowed(free)
 	if min(t.total.Load(), used) <= allowed { // the total ignores compression
 		t.limit.Store(math.MaxInt64)
 		return nil

@@ -66,6 +66,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config})
 	db := n.store.db.Load()
 	o.Space = db.Space
+	o.Reclaim = db.Reclaim
 	o.OfflineBytes = n.offlineBytes()
 	o.AwaitStore = db.AwaitCompaction
 	n.plugins.AddHooks(&o)

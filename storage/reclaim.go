@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // reclaimer frees space on a full disk by compacting the key ranges of deleted messages.
@@ -21,7 +23,8 @@ type reclaimer struct {
 
 	mu      sync.Mutex
 	dropped keySpans
-	key     []byte // buffer for record
+	earlier keySpans // the ranges that have left dropped since the last DB.Reclaim
+	key     []byte   // buffer for record
 
 	// Only the goroutine that monitors the disk (see watcher) uses the following fields.
 
@@ -65,6 +68,8 @@ func (r *reclaimer) record(c *change.Change) {
 			for _, space := range [...]byte{spaceMessage, spaceDelayed} {
 				r.dropped.add(uint64(e.QID), wholeSpan(space, e.QID, e.QID))
 			}
+		case change.EditDropBody:
+			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, e.QID))
 		case change.EditReapSegments:
 			r.dropped.add(uint64(e.QID), wholeSpan(spaceBody, e.QID, change.QID(e.Seq)))
 		}
@@ -116,6 +121,13 @@ func (s *keySpans) add(number uint64, span keySpan) {
 	}
 }
 
+// addAll adds the ranges of other.
+func (s *keySpans) addAll(other keySpans) {
+	for id, span := range other.spans {
+		s.add(id.number<<other.shift, *span)
+	}
+}
+
 // join extends the range with the given ID so that it covers span. It copies the keys.
 func (s *keySpans) join(id spanID, span keySpan) {
 	has := s.spans[id]
@@ -137,6 +149,7 @@ func (r *reclaimer) take() keySpans {
 	defer r.mu.Unlock()
 	dropped := r.dropped
 	r.dropped = keySpans{}
+	r.earlier.addAll(dropped)
 	return dropped
 }
 
@@ -209,6 +222,43 @@ func (r *reclaimer) freeNow(deleted keySpan) {
 		w.wake()
 		time.Sleep(spaceRetryDelay)
 	}
+}
+
+// reclaimSlackBytes allows for the tables at both ends of a range, which also hold other keys.
+const reclaimSlackBytes = 64 << 20
+
+// Reclaim compacts the ranges of the keys that have been deleted since its last call, and updates the result of Space. The
+// caller expects to free about the given bytes, so Reclaim skips a range that is far larger: it consists mostly of live data.
+// It returns early if cancel is closed.
+func (d *DB) Reclaim(cancel <-chan struct{}, bytes int64) {
+	if !d.beginRead() {
+		return
+	}
+	defer d.endRead()
+	ctx, stop := context.WithCancel(context.Background())
+	var canceler sync.WaitGroup
+	defer crash.Wait(&canceler)
+	defer stop()
+	canceler.Go(func() {
+		select {
+		case <-cancel:
+			stop()
+		case <-ctx.Done():
+		}
+	})
+
+	r := &d.reclaim
+	r.mu.Lock()
+	due := r.earlier
+	due.addAll(r.dropped)
+	r.earlier = keySpans{}
+	r.mu.Unlock()
+	maps.DeleteFunc(due.spans, func(_ spanID, span *keySpan) bool {
+		size, err := d.pebble.EstimateDiskUsage(span.first, span.last)
+		return err != nil || int64(size) > 2*bytes+reclaimSlackBytes
+	})
+	r.compact(ctx, due)
+	d.watch.checkNow(ctx)
 }
 
 // close stops the reclaimer from starting more compactions. A running compaction is not interrupted: Pebble's Close

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"math"
 	"sync/atomic"
 	"time"
@@ -11,10 +12,11 @@ import (
 
 // watcher runs a goroutine that monitors free disk space and the amount of unflushed data in the WAL.
 type watcher struct {
-	db     *DB
-	wakeup chan struct{} // wakes the watcher goroutine; capacity 1
-	stop   chan struct{}
-	done   chan struct{}
+	db      *DB
+	wakeup  chan struct{} // wakes the watcher goroutine; capacity 1
+	request chan struct{} // like wakeup, but unbuffered; see checkNow
+	stop    chan struct{}
+	done    chan struct{}
 
 	written    atomic.Int64 // bytes written since the last check
 	checkAfter atomic.Int64 // the next check runs once this many bytes have been written
@@ -39,6 +41,7 @@ type watcher struct {
 
 func newWatcher(d *DB) *watcher {
 	w := &watcher{db: d, wakeup: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
+	w.request = make(chan struct{})
 	w.checkAfter.Store(minWatchBytes)
 	w.ceiling.Store(math.MaxUint64)
 	w.room.Store(math.MaxInt64) // the first check can take a while, and the store must not count as full until then
@@ -68,6 +71,17 @@ func (w *watcher) droppedRange() {
 // wake asks the watcher goroutine to check the free disk space and the WAL size. It never blocks.
 func (w *watcher) wake() { wait.Signal(w.wakeup) }
 
+// checkNow is like wake, but waits until the check is complete or ctx ends.
+func (w *watcher) checkNow(ctx context.Context) {
+	for range 2 { // the watcher takes the second request after the check for the first
+		select {
+		case w.request <- struct{}{}:
+		case <-w.done:
+		case <-ctx.Done():
+		}
+	}
+}
+
 func (w *watcher) run() {
 	defer close(w.done)
 	for {
@@ -79,6 +93,7 @@ func (w *watcher) run() {
 		}
 		select {
 		case <-w.wakeup:
+		case <-w.request:
 		case <-again:
 		case <-w.stop:
 			return

@@ -40,8 +40,10 @@ type bodyCollection struct {
 	damaged  bool           // a queue or a message could not be read
 }
 
-// CollectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
+// CollectBodies runs a bodyCollection if there may be enough garbage.
 func (rp *Reaper) CollectBodies() {
+	rp.collecting.Lock()
+	defer rp.collecting.Unlock()
 	c := bodyCollection{Reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
 	defer crash.Guard()
 	err := c.run()
@@ -49,6 +51,23 @@ func (rp *Reaper) CollectBodies() {
 		rp.life.LogError("failed to remove unused shared bodies", err)
 	}
 	rp.bodies.endMarking(c.segments, err != nil)
+}
+
+// FreeBodies deletes all unused bodies now, and waits until that is durable.
+func (rp *Reaper) FreeBodies() {
+	batch, err := rp.seq.Begin()
+	if err != nil {
+		return // the engine has stopped
+	}
+	defer crash.Guard()
+	rp.bodies.EraseUnused(batch)
+	rp.seq.End()
+	rp.seq.Flush()
+	rp.CollectBodies()
+	for some := true; some; {
+		some, _ = rp.reapSegments()
+	}
+	rp.seq.Flush()
 }
 
 func (c *bodyCollection) run() error {

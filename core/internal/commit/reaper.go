@@ -52,6 +52,8 @@ type Reaper struct {
 	life   *lifecycle.State
 	bodies *BodyStore
 
+	collecting sync.Mutex // held during a bodyCollection
+
 	wakeup  chan struct{}
 	mu      sync.Mutex
 	pending []ReapTask
@@ -106,6 +108,9 @@ func (rp *Reaper) run() {
 		if err != nil {
 			return // the remaining segments are removed after the next restart
 		}
+		if some {
+			rp.life.Sleep(reapRangeInterval, nil)
+		}
 		r, found := rp.next()
 		if !found && some {
 			continue
@@ -144,9 +149,6 @@ func (rp *Reaper) reapSegments() (some bool, err error) {
 		batch.Put(change.Edit{Kind: change.EditReapSegments, Ref: r})
 	}
 	rp.seq.End()
-	if len(runs) > 0 {
-		rp.life.Sleep(reapRangeInterval, nil)
-	}
 	return len(runs) > 0, nil
 }
 
