@@ -89,8 +89,9 @@ func (q *queue) withHistoryLocked(f func(history *queue) error) error {
 }
 
 // syncHistoryLocked makes the queue's History setting the retention period of its history. A history that has been turned
-// off keeps the last one.
+// off keeps the last one. It also calls syncCoverageLocked.
 func (q *queue) syncHistoryLocked() {
+	q.syncCoverageLocked()
 	keep := q.rec.Config.History
 	if w := q.history.Load(); w == nil || w.to == nil || keep == 0 || w.to.config().Retention == keep {
 		return

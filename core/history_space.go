@@ -29,6 +29,9 @@ type historyTable struct {
 	reclaim       func(cancel <-chan struct{}, bytes int64) // Options.Reclaim; may be nil
 	maxBytes      int64                                     // of all histories, whatever the free space
 	maxBatchBytes int                                       // of the entries with content in one Change
+	startedAt     int64                                     // when the engine started, in Unix milliseconds
+
+	exports exportCache
 
 	started sync.Once
 	total   atomic.Int64 // sum of bytes
@@ -58,6 +61,7 @@ func (t *historyTable) init(o *Options, limits commitLimits) {
 
 // load finds the stored histories.
 func (t *historyTable) load(e *Engine) error {
+	t.startedAt = e.clock.Now()
 	err := e.store.Names(settings.HistoryPrefix, "", func(name string, qid QID) bool {
 		if e.isHistory(name) {
 			st, _ := record.ReadQueueState(e.store, qid) // damage is reported when the history is used

@@ -32,6 +32,8 @@ type historyWriter struct {
 	stagedAt    int64
 	ledger      entryLedger
 
+	lacksContent bool // one of the staged entries has lost its content
+
 	by      *inspect.Client // the latest consumer
 	byText  string          // its description
 	scratch []byte
@@ -174,7 +176,7 @@ func (q *queue) stageEntryLocked(le *lanes.Lease, rec []byte, outcome message.Ou
 	}
 	var s Stored
 	if err != nil || w.to == nil || message.Decode(rec, &s) != nil {
-		e.histories.skipped.Add(1)
+		q.skipEntriesLocked(1)
 		q.waiveEntryLocked(le.Seq)
 		return
 	}
@@ -195,6 +197,7 @@ func (q *queue) stageEntryLocked(le *lanes.Lease, rec []byte, outcome message.Ou
 	rec = message.Reencode(&s, int(message.CountedBytes(rec)))
 	if w.stagedBytes+len(rec) > e.histories.maxBatchBytes {
 		rec = message.WithoutContent(rec)
+		w.lacksContent = true
 	}
 	w.stagedBytes += len(rec)
 	w.staged = append(w.staged, stagedEntry{le.Seq, rec})
@@ -222,11 +225,12 @@ func (q *queue) lockHistoryLocked() *historyWriter {
 	w.to.mu.Lock()
 	if err := w.to.usableLocked(); err != nil {
 		w.to.degradeLocked(err)
-		q.engine.histories.skipped.Add(int64(len(w.staged)))
+		skipped := len(w.staged)
 		for _, entry := range w.staged {
 			q.waiveEntryLocked(entry.seq)
 		}
 		w.unlock()
+		q.skipEntriesLocked(skipped)
 		return nil
 	}
 	return w
@@ -245,11 +249,15 @@ func (w *historyWriter) write(batch *commit.Batch) {
 		rec := entry.rec
 		if !history.engine.histories.fitsBatch(batch, len(rec)) {
 			rec = message.WithoutContent(rec)
+			w.lacksContent = true
 		}
 		seq := batch.TakeSeq()
 		history.journal.PutEntry(batch, seq, rec)
 		history.dispatch.AddUncached(seq, rec)
 		w.ledger.allowDeletion(entry.seq)
+	}
+	if w.lacksContent {
+		history.putGapLocked(batch, message.Gap{From: w.stagedAt, Until: w.stagedAt + 1, Reason: message.GapNoContent}, 0)
 	}
 	history.journal.Snapshot(batch)
 }
@@ -262,6 +270,7 @@ func (w *historyWriter) unlock() {
 	w.to.mu.Unlock()
 	w.entryBytes.Store(int64(w.stagedBytes / len(w.staged)))
 	w.stagedBytes = 0
+	w.lacksContent = false
 	clear(w.staged)
 	w.staged = w.staged[:0]
 	if cap(w.staged) > dropBatch {

@@ -140,6 +140,9 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 			s = MoveCancelled
 			f = MoveFailureNone
 		}
+		if s == MoveCompleted && r.replays() { // also if the history has been purged
+			t.Expired = max(t.ToMove-t.Moved-t.Skipped, 0)
+		}
 		t.State = s
 		t.Failure = f
 		final = t.MoveTask
@@ -455,6 +458,10 @@ func (r *mover) commitLocked(q *queue, p *movePlan, keepExpired bool) moveStep {
 	}
 	defer crash.Guard()
 	history.write(batch)
+	if n := len(p.picks); n > 0 && r.History {
+		gap := message.Gap{From: p.picks[0].EnqueuedAt, Until: p.picks[n-1].EnqueuedAt + 1, Reason: message.GapErased}
+		q.putGapLocked(batch, gap, int64(n))
+	}
 	var last *lanes.Lane
 	for i := range p.picks {
 		c := &p.picks[i]

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/crash"
@@ -16,6 +17,9 @@ import (
 
 // replayWindow is how many entries a replay sorts at a time, which bounds its memory.
 const replayWindow = 64 << 10
+
+// noSeq is above every sequence number.
+const noSeq Seq = math.MaxUint64
 
 // replayEntry locates an entry that matches the filter.
 type replayEntry struct {
@@ -32,34 +36,61 @@ type replaySpan struct {
 // replayOrder sorts the entries of a replay. It is not stored, so a task that resumes scans the history again.
 type replayOrder struct {
 	// The first pass finds the spans.
-	spans             []replaySpan
-	scanFrom          Seq
-	scanned           bool
-	examined, matches int64
+	spans                      []replaySpan
+	scanFrom                   Seq
+	scanned                    bool
+	examined, matches, damaged int64
+
+	// Each further pass collects a window from the spans that can hold one of the next entries.
+	spansRead int
+	window    []replayEntry
+	windowEnd Seq // the window holds every entry of those spans that was sent before this
 
 	next []replayEntry // the next entries to copy, in order
 }
 
+// ended reports whether no entry is left.
+func (o *replayOrder) ended() bool { return o.scanned && len(o.spans) == 0 && len(o.next) == 0 }
+
 func (r *mover) replays() bool { return r.History && !r.Delete }
 
 // replayStep is mover.step for a replay.
-func (r *mover) replayStep(limit int) (s moveStep) {
-	var err error
-	switch order := &r.order; {
-	case !order.scanned:
-		err = r.findSpan()
-	case len(order.next) > 0:
-		return r.copyEntries(order.next[:min(limit, len(order.next))])
-	case len(order.spans) > 0:
-		err = r.sortWindow()
-	default:
-		r.report(func(p *MoveProgress) { p.Expired = max(p.ToMove-p.Moved-p.Skipped, 0) })
-		s.end = true
+func (r *mover) replayStep(limit int) moveStep {
+	if next := r.order.next; len(next) > 0 {
+		return r.copyEntries(next[:min(limit, len(next))])
 	}
-	if err != nil {
+	if r.order.ended() {
+		return moveStep{end: true}
+	}
+	if err := r.sortStep(); err != nil {
 		return r.afterError(r.Source, err)
 	}
-	return s
+	return moveStep{}
+}
+
+// newHistoryReader returns a replay that is never started, for a caller that needs only the entries and their order.
+func (e *Engine) newHistoryReader(source string, f inspect.Filter) (*mover, error) {
+	f.From = cmp.Or(f.From, 1) // a task without a filter would fail at a damaged entry
+	matcher, err := f.Compile(e.clock.Now())
+	if err != nil {
+		return nil, err
+	}
+	t := new(moveTask)
+	t.MoveOptions = MoveOptions{Source: source, History: true, Filter: f}
+	err = e.withQueue(t.scanned(), func(history *queue) error {
+		t.incarnation = history.journal.QID()
+		t.last = history.lanes.DurableTail
+		return nil
+	})
+	return &mover{moveTask: t, engine: e, matcher: matcher}, err
+}
+
+// sortStep does a bounded part of the work that fills order.next. That must be empty, and the order must not have ended.
+func (r *mover) sortStep() error {
+	if !r.order.scanned {
+		return r.findSpan()
+	}
+	return r.sortSpan()
 }
 
 // report changes the task's counters. The next write stores them.
@@ -106,54 +137,89 @@ func (r *mover) findSpan() error {
 	order.scanned = !scan.page.More
 	order.examined += int64(scan.page.Examined)
 	order.matches += int64(len(found))
+	order.damaged += int64(scan.page.Damaged)
 	r.report(func(p *MoveProgress) {
 		p.Examined = order.examined
-		p.ToMove = min(p.Moved+p.Skipped+order.matches, cmp.Or(r.Limit, math.MaxInt64))
+		// A damaged entry may have matched. A task that resumes still owes the entries that have left in the meantime.
+		due := max(p.Moved+p.Skipped+order.matches+order.damaged, p.ToMove)
+		p.ToMove = min(due, cmp.Or(r.Limit, math.MaxInt64))
 	})
 	return nil
 }
 
-// sortWindow finds the next entries to copy. It scans only the spans that can hold one of them.
-func (r *mover) sortWindow() error {
+// sortSpan adds the entries of one span to the window. Once no other span can hold an entry of the window, that becomes
+// order.next.
+func (r *mover) sortSpan() error {
 	order := &r.order
-	slices.SortFunc(order.spans, func(a, b replaySpan) int { return cmp.Compare(a.lowest, b.lowest) })
-	const finished = math.MaxUint64
-	var window []replayEntry
-	end := Seq(finished) // the window holds every entry below it
-	for i := range order.spans {
-		span := &order.spans[i]
-		if span.lowest >= end {
-			break
+	if order.spansRead == 0 {
+		slices.SortFunc(order.spans, func(a, b replaySpan) int { return cmp.Compare(a.lowest, b.lowest) })
+		order.windowEnd = noSeq
+	}
+	span := &order.spans[order.spansRead]
+	order.spansRead++
+	span.lowest = noSeq
+	for from, more := span.first, true; more; {
+		found, scan, err := r.scanEntries(from, &[2]Seq{span.first, span.last + 1})
+		if err != nil {
+			return err
 		}
-		if isClosed(r.stop) {
-			return nil
+		for _, entry := range found {
+			span.lowest = min(span.lowest, entry.sent)
+			if entry.sent < order.windowEnd {
+				order.window = append(order.window, entry)
+			}
 		}
-		lowest := Seq(finished)
-		for from, more := span.first, true; more; {
-			found, scan, err := r.scanEntries(from, &[2]Seq{span.first, span.last + 1})
-			if err != nil {
+		from = scan.page.Next.Seq
+		more = scan.page.More
+	}
+	if size := r.engine.replayWindow; len(order.window) >= 2*size {
+		slices.SortFunc(order.window, bySent)
+		order.windowEnd = order.window[size].sent
+		order.window = order.window[:size]
+	}
+	if order.spansRead < len(order.spans) && order.spans[order.spansRead].lowest < order.windowEnd {
+		return nil
+	}
+
+	order.spans = slices.DeleteFunc(order.spans, func(s replaySpan) bool { return s.lowest == noSeq })
+	if order.windowEnd == noSeq { // the window holds all that is left
+		order.spans = nil
+	}
+	slices.SortFunc(order.window, bySent)
+	order.next = order.window
+	order.window = nil
+	order.spansRead = 0
+	return nil
+}
+
+// readEntries runs one batch of a search that visits only the given entries. It returns the first of them, as far as it got.
+func (r *mover) readEntries(scan *search, entries []replayEntry) ([]replayEntry, error) {
+	scan.qid = r.incarnation
+	err := scan.runBatch(func() error {
+		for _, entry := range entries {
+			err := r.engine.store.Messages(scan.qid, Place{}, entry.seq, entry.seq+1, func(seq Seq, rec []byte) bool {
+				scan.test(Place{}, seq, rec, false)
+				return false
+			})
+			if err != nil || scan.page.More {
 				return err
 			}
-			for _, entry := range found {
-				lowest = min(lowest, entry.sent)
-				if entry.sent < end {
-					window = append(window, entry)
-				}
-			}
-			from = scan.page.Next.Seq
-			more = scan.page.More
 		}
-		span.lowest = lowest
-		if len(window) >= 2*r.engine.replayWindow {
-			slices.SortFunc(window, bySent)
-			end = window[r.engine.replayWindow].sent
-			window = window[:r.engine.replayWindow]
-		}
+		return nil
+	})
+	if scan.page.More {
+		last := slices.IndexFunc(entries, func(entry replayEntry) bool { return entry.seq+1 == scan.page.Next.Seq })
+		entries = entries[:last+1]
 	}
-	order.spans = slices.DeleteFunc(order.spans, func(s replaySpan) bool { return s.lowest == finished })
-	slices.SortFunc(window, bySent)
-	order.next = window
-	return nil
+	return entries, err
+}
+
+// pass moves a reader past the next entries.
+func (r *mover) pass(entries []replayEntry) {
+	if len(entries) > 0 {
+		r.next.Seq = entries[len(entries)-1].sent + 1
+		r.order.next = r.order.next[len(entries):]
+	}
 }
 
 // copyEntries copies as many of the entries as fit into one step.
@@ -164,21 +230,7 @@ func (r *mover) copyEntries(entries []replayEntry) moveStep {
 	}
 	defer history.unref()
 	scan := r.newScan(PeekPos{}, len(entries))
-	scan.qid = r.incarnation
-	err = scan.runBatch(func() (err error) {
-		for i, entry := range entries {
-			more := true
-			err = r.engine.store.Messages(scan.qid, Place{}, entry.seq, entry.seq+1, func(seq Seq, rec []byte) bool {
-				more = scan.test(Place{}, seq, rec, false)
-				return false
-			})
-			if err != nil || !more {
-				entries = entries[:i+1]
-				break
-			}
-		}
-		return err
-	})
+	entries, err = r.readEntries(scan, entries)
 	return r.withTargets(history, scan.batch, func(targets map[string]*moveTarget, targetErr error) moveStep {
 		deleted := history.dispatch.Selectors.EndScan()
 		if err := r.checkSourceLocked(history, cmp.Or(err, targetErr)); err != nil {

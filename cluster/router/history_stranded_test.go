@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -58,6 +60,10 @@ func TestHistoryOfAQueueWithStrandedDeadLetters(t *testing.T) {
 	f.consume(0, "dead", 2)
 	home := f.Shard(0).Engine
 	operator := home.Client(core.Principal{Broker: true, Operator: true})
+	coverage, err := operator.HistoryCoverage("dead", inspect.Filter{})
+	if err != nil || len(coverage.Gaps) != 1 || coverage.Gaps[0].Reason != message.GapSharded {
+		t.Errorf("the coverage is %+v with error %v, want a gap for the other shard", coverage, err)
+	}
 	page, err := operator.Search(t.Context(), "dead", core.SearchOptions{History: true, Limit: 10})
 	if err != nil || len(page.Messages) != 1 {
 		t.Errorf("the history has %d entries, want the one of shard 0: %v", len(page.Messages), err)

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/usertest"
@@ -61,13 +62,19 @@ func deniedCalls(ctx context.Context, c *core.Client, queue string) map[string]f
 		"Configure": func() error {
 			return errorOf(c.Configure(ctx, queue, func(*settings.QueueConfig) error { return nil }))
 		},
-		"Queue":        func() error { return errorOf(c.Queue(ctx, queue)) },
-		"Touch":        func() error { return errorOf(c.Touch(ctx, queue)) },
-		"Stats":        func() error { return errorOf(c.Stats(ctx, queue)) },
-		"Sources":      func() error { return errorOf(c.Sources(ctx, queue, "", 1)) },
-		"Purge":        func() error { return c.Purge(ctx, queue) },
-		"PurgeHistory": func() error { return c.PurgeHistory(ctx, queue) },
-		"Delete":       func() error { return c.Delete(ctx, queue) },
+		"Queue":           func() error { return errorOf(c.Queue(ctx, queue)) },
+		"Touch":           func() error { return errorOf(c.Touch(ctx, queue)) },
+		"Stats":           func() error { return errorOf(c.Stats(ctx, queue)) },
+		"Sources":         func() error { return errorOf(c.Sources(ctx, queue, "", 1)) },
+		"Purge":           func() error { return c.Purge(ctx, queue) },
+		"PurgeHistory":    func() error { return c.PurgeHistory(ctx, queue) },
+		"HistoryCoverage": func() error { return errorOf(c.HistoryCoverage(queue, inspect.Filter{})) },
+		"ReorderedGroups": func() error { return errorOf(c.ReorderedGroups(ctx, core.MoveOptions{Source: queue}, 1)) },
+		"ExportHistory": func() error {
+			_, _, err := c.ExportHistory(ctx, queue, inspect.Filter{}, core.ExportPos{}, 1)
+			return err
+		},
+		"Delete": func() error { return c.Delete(ctx, queue) },
 		"DeleteIf": func() error {
 			if err := c.DeleteIf(ctx, queue, core.IfEmpty); !errors.Is(err, core.ErrForbidden) {
 				return err

@@ -98,6 +98,7 @@ func TestConsoleReplaysHistory(t *testing.T) {
 	browse := consoleScript(t)
 	const settings = "queues: { orders: { dead_letter: { queue: dead, max_receives: 5 } }, dead: {}, other: {} }\n"
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--history")
+	browse(harness.StartNode(t, "--memory"), "--risky-replay")
 }
 
 func TestConsoleManagesSchedules(t *testing.T) {

@@ -43,7 +43,7 @@ func TestCommandsRun(t *testing.T) {
 		"docs/build/queues.md":          {"\nhello\n", "\ncharge\nrefund\n", "\nurgent\nroutine\n"},
 		"docs/build/dead-letters.md":    {"\norders\n"},
 		"docs/operate/messages.md":      {"order-4711", "would move 1 message"},
-		"docs/operate/history.md":       {" acknowledged ", "would replay 2 messages", "\norder-4711\norder-4712\n", "exported 4 of 4"},
+		"docs/operate/history.md":       {" acknowledged ", "would replay 2 messages", "\norder-4711\norder-4712\n", `the group "order-4711"`, "\nrefused\n", "\nplaced\npaid\nDelivery from payments.fifo is resumed.\ncancelled\n", "exported 4 of 4"},
 		"docs/operate/clients.md":       nil,
 		"docs/migrate/rabbitmq.md":      {"\nhello\n"},
 	} {

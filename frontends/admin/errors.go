@@ -80,6 +80,8 @@ func errorTable() []errorMapping {
 		{definitions.ErrFromFile, http.StatusConflict, "from_file"},
 		{definitions.ErrUnavailable, http.StatusServiceUnavailable, "not_primary"},
 		{errWouldDiscard, http.StatusConflict, "would_discard"},
+		{errWouldReorder, http.StatusConflict, "would_reorder"},
+		{errHistoryIncomplete, http.StatusConflict, "history_incomplete"},
 		{errNoConnection, http.StatusNotFound, "no_connection"},
 		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
 		{plugins.ErrUnauthenticated, http.StatusUnauthorized, "unauthenticated"},

@@ -26,7 +26,15 @@ const maxExportPage = 1000
 var attributeKindNames = []string{"", "system", "property"}
 
 func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
-	page, next, err := a.search(r, maxMessages, maxExportPage)
+	o, err := parseSearch(r, maxMessages, maxExportPage)
+	if err != nil {
+		return adminapi.ExportList{}, err
+	}
+	find := a.search
+	if o.History {
+		find = a.exportHistory
+	}
+	page, next, err := find(r, o)
 	if err != nil {
 		return adminapi.ExportList{}, err
 	}

@@ -1621,6 +1621,48 @@ components:
           nullable: true
           type: string
       type: object
+    HistoryCoverage:
+      description: What a history covers of the period that a filter selects. Absent if it covers all of it.
+      properties:
+        gaps:
+          description: Ordered by their start; they may overlap.
+          items:
+            $ref: "#/components/schemas/HistoryGap"
+          type: array
+        summary:
+          description: A description of what is covered and what is not.
+          type: string
+      required:
+      - summary
+      - gaps
+      type: object
+    HistoryGap:
+      description: A period in which a queue has finished messages that cannot be replayed.
+      properties:
+        from:
+          format: date-time
+          type: string
+        reason:
+          enum:
+          - disabled
+          - aged_out
+          - yielded
+          - skipped
+          - no_content
+          - erased
+          - sharded
+          - unknown
+          - several
+          type: string
+        until:
+          description: Exclusive.
+          format: date-time
+          type: string
+      required:
+      - from
+      - until
+      - reason
+      type: object
     HistoryStats:
       description: The size of a queue's history. Absent if the queue keeps no history and has no entries left.
       properties:
@@ -4022,7 +4064,7 @@ components:
           format: int64
           type: integer
         expired:
-          description: Messages that expired, or left the history, before their turn.
+          description: Messages that expired, or entries that were gone or damaged, at their turn.
           format: int64
           type: integer
         failure:
@@ -4102,6 +4144,8 @@ components:
           description: When the count began. As a condition of the filter, it keeps the task from taking messages that arrive later.
           format: date-time
           type: string
+        coverage:
+          $ref: "#/components/schemas/HistoryCoverage"
         matched:
           description: Messages that the task would select now.
           format: int64
@@ -4143,6 +4187,14 @@ components:
       additionalProperties: false
       description: Options of a task.
       properties:
+        allow_incomplete:
+          description: Replay even if the history does not cover the whole period. Otherwise, such a replay fails with history_incomplete if its filter has from or newer_than.
+          nullable: true
+          type: boolean
+        allow_reorder:
+          description: Replay even if a FIFO group has messages in the destination, which consumers then get before the copies. Otherwise, such a replay fails with would_reorder, and so does its dry run.
+          nullable: true
+          type: boolean
         count:
           description: Most messages to take. The default is all.
           format: int64
@@ -6769,7 +6821,7 @@ paths:
         type: string
   /api/v1/queues/{queue}/export:
     get:
-      description: Finds messages as peekMessages does, and returns them in the form that importMessages takes. Requires the operator role.
+      description: Finds messages as peekMessages does, and returns them in the form that importMessages takes. The entries of a history come in the order in which their messages were sent, as in a replay. While the broker sorts them, pages are empty and the cursor may stay the same. Requires the operator role.
       operationId: exportMessages
       parameters:
       - description: Maximum number of entries.

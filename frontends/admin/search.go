@@ -24,18 +24,27 @@ func queryHistory(r *http.Request) (bool, error) {
 	return history, err
 }
 
-// search runs the step of a search that a request's query parameters describe. It also returns its nextCursor.
-func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core.SearchPage, next string, err error) {
-	var o core.SearchOptions
+// parseSearch returns the options in the query parameters of a search, except for its cursor.
+func parseSearch(r *http.Request, defaultLimit, maxLimit int) (o core.SearchOptions, err error) {
 	if o.Limit, err = queryInt(r, "limit", defaultLimit, maxLimit); err != nil {
-		return page, "", err
+		return o, err
 	}
 	if o.Reverse, err = queryFlag(r, "reverse"); err != nil {
-		return page, "", err
+		return o, err
 	}
 	if o.History, err = queryHistory(r); err != nil {
-		return page, "", err
+		return o, err
 	}
+	f, err := adminapi.ParseFilter(r.URL.Query())
+	if err != nil {
+		return o, fmt.Errorf("%w: %w", errBadRequest, err)
+	}
+	o.Filter = f.Core()
+	return o, nil
+}
+
+// search runs the step of a search that starts at a request's cursor. It also returns its nextCursor.
+func (a *backend) search(r *http.Request, o core.SearchOptions) (page core.SearchPage, next string, err error) {
 	if cursor := r.URL.Query().Get("after"); o.Reverse {
 		o.Before, err = parseReverseCursor(cursor)
 	} else {
@@ -44,11 +53,6 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 	if err != nil {
 		return page, "", err
 	}
-	f, err := adminapi.ParseFilter(r.URL.Query())
-	if err != nil {
-		return page, "", fmt.Errorf("%w: %w", errBadRequest, err)
-	}
-	o.Filter = f.Core()
 	page, err = a.client.Search(r.Context(), r.PathValue("queue"), o)
 	if err == nil {
 		err = callerOf(r).memory.reservePage(core.PeekedBytes(page.Messages))
@@ -57,6 +61,28 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 		return core.SearchPage{}, "", err
 	}
 	return page, nextCursor(&page), nil
+}
+
+// exportCursor is the format of a core.ExportPos.
+const exportCursor = "s.%x.%x"
+
+// exportHistory is like search, but visits the entries of a history in the order in which their messages were sent.
+func (a *backend) exportHistory(r *http.Request, o core.SearchOptions) (page core.SearchPage, next string, err error) {
+	var pos core.ExportPos
+	if cursor := r.URL.Query().Get("after"); cursor != "" {
+		_, err := fmt.Sscanf(cursor, exportCursor, &pos.Next, &pos.Last)
+		if err != nil || fmt.Sprintf(exportCursor, uint64(pos.Next), uint64(pos.Last)) != cursor {
+			return page, "", fmt.Errorf("%w: the parameter \"after\" must be a cursor from an export of a history", errBadRequest)
+		}
+	}
+	page, pos, err = a.client.ExportHistory(r.Context(), r.PathValue("queue"), o.Filter, pos, o.Limit)
+	if err == nil {
+		err = callerOf(r).memory.reservePage(core.PeekedBytes(page.Messages))
+	}
+	if page.More {
+		next = fmt.Sprintf(exportCursor, uint64(pos.Next), uint64(pos.Last))
+	}
+	return page, next, err
 }
 
 // nextCursor returns the cursor of the step after page, or "" at the end of the queue.
@@ -97,7 +123,11 @@ func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
 }
 
 func (a *backend) peek(r *http.Request) (adminapi.MessageList, error) {
-	page, next, err := a.search(r, 10, maxMessages)
+	o, err := parseSearch(r, 10, maxMessages)
+	if err != nil {
+		return adminapi.MessageList{}, err
+	}
+	page, next, err := a.search(r, o)
 	list := adminapi.MessageList{
 		Messages: make([]adminapi.Message, len(page.Messages)),
 		Examined: page.Examined,

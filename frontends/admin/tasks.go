@@ -32,9 +32,12 @@ func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (a
 	o := moveOptions(&req, r.PathValue("queue"))
 	auditTask(r, &req)
 	var err error
+	replays := req.History && !req.Delete
 	switch {
 	case req.Rate < 0 || req.Rate > core.MaxMoveRate:
 		err = fmt.Errorf("%w: invalid rate %d: use 0 to %d", core.ErrInvalidArgument, req.Rate, core.MaxMoveRate)
+	case req.AllowReorder && !replays, req.AllowIncomplete && !replays:
+		err = fmt.Errorf("%w: allow_reorder and allow_incomplete apply only to a replay", core.ErrInvalidArgument)
 	case req.Destination == "" && !req.Delete && !req.History && req.Filter == nil:
 		err = a.checkDeadLetters(r, o.Source)
 	}
@@ -49,8 +52,17 @@ func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (a
 	} else if err != nil {
 		return adminapi.Task{}, err
 	}
+	if replays {
+		if err := a.checkReplay(r.Context(), o.WithDefaults(), &req); err != nil {
+			return adminapi.Task{}, err
+		}
+	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
-		if preview, err := a.previewTask(r.Context(), o.WithDefaults(), req.DryRun); err != nil || req.DryRun {
+		preview, err := a.previewTask(r.Context(), o.WithDefaults(), req.DryRun)
+		if err == nil && req.DryRun && req.History {
+			preview.Coverage, err = a.historyCoverage(o)
+		}
+		if err != nil || req.DryRun {
 			callerOf(r).alternative = preview
 			return adminapi.Task{}, err
 		}

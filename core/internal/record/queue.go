@@ -50,6 +50,8 @@ type Queue struct {
 	Placement *settings.Placement `json:"placement,omitzero"`
 	HomeID    change.QID          `json:"home_id,omitzero"` // in a copy from another shard, the queue's UID; see core.CatalogEntry
 	Copied    [2]uint64           `json:"copied,omitzero"`  // see core.CatalogEntry
+	// Coverage is nil unless the queue is a history, and also for one that an earlier release has stored. It is never modified.
+	Coverage *Coverage `json:"coverage,omitzero"`
 
 	// Own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.

@@ -50,8 +50,10 @@ var ExportMessages = Operation[None, ExportList]{
 	Method: "GET", Path: "/api/v1/queues/{queue}/export",
 	Role: RoleOperator, Action: "queue.export",
 	ID: "exportMessages", Tag: "messages",
-	Summary:     "Export messages with all their properties",
-	Description: "Finds messages as peekMessages does, and returns them in the form that importMessages takes.",
+	Summary: "Export messages with all their properties",
+	Description: "Finds messages as peekMessages does, and returns them in the form that importMessages takes. " +
+		"The entries of a history come in the order in which their messages were sent, as in a replay. While the " +
+		"broker sorts them, pages are empty and the cursor may stay the same.",
 	Parameters: []Parameter{
 		queueName, pageLimit, pageAfter, byID, byText, bySelector, byState, byGroup, byOlderThan, byNewerThan,
 		bySource, byCause, byFrom, byUntil, byOutcome, byRef, byLooseText, byAsOf, inHistory,

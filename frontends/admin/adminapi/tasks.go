@@ -87,6 +87,12 @@ type TaskRequest struct {
 	// the destination, which defaults to the queue itself. Unless the filter has an id, a ref or an outcome, a replay
 	// takes only acknowledged messages.
 	History bool `json:"history,omitzero"`
+	// Replay even if a FIFO group has messages in the destination, which consumers then get before the copies.
+	// Otherwise, such a replay fails with would_reorder, and so does its dry run.
+	AllowReorder bool `json:"allow_reorder,omitzero"`
+	// Replay even if the history does not cover the whole period. Otherwise, such a replay fails with
+	// history_incomplete if its filter has from or newer_than.
+	AllowIncomplete bool `json:"allow_incomplete,omitzero"`
 }
 
 // TaskPreview is the result of a dry run.
@@ -96,7 +102,21 @@ type TaskPreview struct {
 	// Matches that a redrive would leave in the queue, because they have no source queue to return to.
 	Skipped int64 `json:"skipped,omitzero"`
 	// When the count began. As a condition of the filter, it keeps the task from taking messages that arrive later.
-	AsOf Time `json:"as_of,omitzero"`
+	AsOf     Time             `json:"as_of,omitzero"`
+	Coverage *HistoryCoverage `json:"coverage,omitzero"`
+}
+
+// HistoryCoverage says what a history covers of the period that a filter selects. Absent if it covers all of it.
+type HistoryCoverage struct {
+	Summary string       `json:"summary"` // a description of what is covered and what is not
+	Gaps    []HistoryGap `json:"gaps"`    // ordered by their start; they may overlap
+}
+
+// HistoryGap is a period in which a queue has finished messages that cannot be replayed.
+type HistoryGap struct {
+	From   time.Time `json:"from"`
+	Until  time.Time `json:"until"` // exclusive
+	Reason string    `json:"reason" schema:"enum: [disabled, aged_out, yielded, skipped, no_content, erased, sharded, unknown, several]"`
 }
 
 // Task is a background task that moves messages between queues, or deletes them.
@@ -119,7 +139,7 @@ type Task struct {
 	StartedAt time.Time `json:"started_at"`
 	// Ready messages when the task started. With a filter, the matches found so far.
 	Total     int64 `json:"total"`
-	Expired   int64 `json:"expired,omitzero"`    // messages that expired, or left the history, before their turn
+	Expired   int64 `json:"expired,omitzero"`    // messages that expired, or entries that were gone or damaged, at their turn
 	Skipped   int64 `json:"skipped,omitzero"`    // messages without a source queue, or entries without content
 	Examined  int64 `json:"examined,omitzero"`   // messages examined so far
 	ToExamine int64 `json:"to_examine,omitzero"` // messages in the source queue when the task started

@@ -250,8 +250,10 @@ func (c *Client) responseError(res *http.Response, body []byte) error {
 	switch e.Error.Code {
 	case adminapi.CodeStandby:
 		return Fail(ExitNotPrimary, ErrStandby)
-	case "would_discard":
+	case "would_discard", "history_incomplete":
 		return Fail(ExitConflict, UnconfirmedError(e.Error.Message))
+	case "would_reorder":
+		e.Error.Message += "; name the new queue with --to, or accept this order with --allow-reorder"
 	case "missing_group":
 		e.Error.Message += " on a FIFO queue; use --group"
 	case "definition_exists":

@@ -25,6 +25,7 @@ func newQueueExportCommand(std command.Streams, c *command.Client) *cobra.Comman
 		Short: "Print messages with all their properties, for import",
 		Long: "Prints one line of JSON per message, and leaves the messages in the queue.\n" +
 			"The flags select messages as in 'broker queue search', so expired messages need --state expired.\n" +
+			"With --history, the entries come in the order in which their messages were sent, as in a replay.\n" +
 			"Damaged messages are skipped, and the exit code is then 1.",
 		Example: "  broker queue export dead --source orders > dead.jsonl",
 		Args:    cobra.ExactArgs(1),

@@ -3,6 +3,7 @@ package messaging
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -95,13 +96,21 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			explainTextLimits(m.std, m.filter, preview.Matched)
 		}
 		what := m.describe(source, preview)
+		incomplete := preview.Coverage != nil && !m.req.Delete
 		switch {
 		case m.req.DryRun && m.out.Format != "table":
 			return m.out.Show(preview, command.Table{}, fmt.Sprint(preview.Matched))
 		case m.req.DryRun:
 			command.PrintEscaped(m.std.Out, "would %s\n", what)
+			if incomplete {
+				command.PrintEscaped(m.std.Out, "%s\n", preview.Coverage.Summary)
+			}
 			return nil
-		case preview.Matched == 0 && !preview.Partial:
+		case incomplete:
+			command.PrintEscaped(m.std.Err, "warning: %s\n", preview.Coverage.Summary)
+			m.req.AllowIncomplete = true // the prompt below confirms it
+		}
+		if preview.Matched == 0 && !preview.Partial {
 			return command.Failf(command.ExitNotFound, "no message in %s matches", m.sourceText(source))
 		}
 
@@ -118,8 +127,8 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		}
 	}
 
-	var task adminapi.Task
-	if err := command.Call(ctx, m.c, command.At(adminapi.StartTask, source), m.req, &task); err != nil {
+	task, err := m.start(ctx, source)
+	if err != nil {
 		return err
 	}
 	if m.wait {
@@ -134,6 +143,25 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	m.explainMatches(task)
 	taskErr := m.outcome(task) // may print a warning, even if the output failed
 	return cmp.Or(showErr, taskErr)
+}
+
+// start starts the task. If the broker refuses an incomplete replay, start asks for a confirmation and tries again.
+func (m *taskStarter) start(ctx context.Context, source string) (task adminapi.Task, _ error) {
+	op := command.At(adminapi.StartTask, source)
+	err := command.Call(ctx, m.c, op, m.req, &task)
+	refusal, unconfirmed := errors.AsType[command.UnconfirmedError](err)
+	if !unconfirmed {
+		return task, err
+	}
+	command.PrintEscaped(m.std.Err, "warning: %s\n", refusal.Error())
+	if !m.yes {
+		if err := command.Confirm(m.std, "replay only what "+historyText(source)+" has kept"); err != nil {
+			return task, err
+		}
+	}
+	m.req.AllowIncomplete = true
+	err = command.Call(ctx, m.c, op, m.req, &task)
+	return task, err
 }
 
 // await polls a task until it is no longer active, and returns its final state.
@@ -202,7 +230,7 @@ func (m *taskStarter) outcome(task adminapi.Task) error {
 	case task.State != "completed":
 	case task.Action == "replay" && task.Skipped+task.Expired > 0:
 		return command.Failf(command.ExitError,
-			"messages not replayed: %d had no content in the history, and %d left it before their turn",
+			"messages not replayed: %d had no content in the history, and %d were gone or damaged at their turn",
 			task.Skipped, task.Expired)
 	case task.Skipped > 0 && task.Filtered:
 		return command.Failf(command.ExitError, skipped, task.Skipped)
@@ -303,13 +331,17 @@ func newQueueReplayCommand(std command.Streams, c *command.Client) *cobra.Comman
 		Short: "Send finished messages again, from a queue's history",
 		Long: "Sends copies of the messages that match a filter, in the order in which they were first sent.\n" +
 			"The copies have new IDs and no TTL, and the history keeps its entries.\n" +
-			"Without --outcome or --id, only acknowledged messages match.",
+			"Without --outcome or --id, only acknowledged messages match.\n" +
+			"The replay is refused if one of its FIFO groups has messages in the destination.\n" +
+			"With --from or --newer-than, it needs a confirmation if the history does not cover the whole period.",
 		Example: "  broker queue replay orders --from 2027-01-31T12:00:00Z --until 2027-01-31T13:00:00Z",
 		Args:    cobra.ExactArgs(1),
 	}
 	m := addTaskStarter(cmd, std, c)
 	addOutcome(cmd, m.filter)
 	cmd.Flags().StringVar(&m.req.Destination, "to", "", "`QUEUE` to send the copies to (default: NAME)")
+	cmd.Flags().BoolVar(&m.req.AllowReorder, "allow-reorder", false,
+		"add the copies of a FIFO group behind the messages that it has in the destination")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
 		m.req.History = true
 		if m.filter.IsZero() {

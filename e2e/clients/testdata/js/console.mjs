@@ -2,7 +2,7 @@
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 //        console.mjs CHROMIUM URL --payloads|--routing|--users|--first-user|--new-shard|--lost-shard|--configuration|--flood|--long-names
-//        console.mjs CHROMIUM URL --history|--schedules
+//        console.mjs CHROMIUM URL --history|--risky-replay|--schedules
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -319,6 +319,34 @@ async function asMonitor() {
   await page.route(/api\/v1\/login$/, (route) => route.fulfill({ json: { user: "bob", role: "monitor" } }));
   await page.reload();
   await page.getByText("bob (monitor)").waitFor();
+}
+
+// checkRiskyReplay replays from a history with a gap, into a FIFO group that has a newer message.
+async function checkRiskyReplay() {
+  expectedErrors.push((m) => m.text().includes("409"));
+  const queue = "queues/events.fifo";
+  const send = (body) => api(`${queue}/messages`, { messages: [{ body, group: "g", dedup_id: body }] });
+  await api("queues", { name: "events.fifo", settings: { history: "7d" } });
+  for (const body of ["purged", "placed"]) {
+    await api(`${queue}/purge`, {});
+    await send(body);
+    const { messages: [{ receipt }] } = await api(`${queue}/receive`, {});
+    await api(`${queue}/settle`, { settlements: [{ receipt, action: "delete" }] });
+  }
+  await send("cancelled");
+  await page.goto(`${url}/console/#/queues/events.fifo/history?from=2020-01-01T00:00:00Z`);
+  await button("Select all matching entries").click();
+  await button("Replay").click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByText(/covers the period only since .* erased or purged/).waitFor();
+  await accessible("the replay dialog with a warning");
+  await button("Replay entries").click();
+  await dialog.getByText(/has messages of the group "g"/).waitFor();
+  await dialog.getByLabel("Allow another order").check();
+  await dialog.getByText(/--allow-reorder/).waitFor();
+  await button("Replay entries").click();
+  await page.getByText("1 entry replayed.").waitFor();
+  assert.deepEqual((await api(`${queue}/messages`)).messages.map((m) => m.body), ["cancelled", "placed"]);
 }
 
 // checkHistory turns a queue's history on, and then searches, replays and erases its entries.
@@ -1111,6 +1139,7 @@ await run({
   "--payloads": checkPayloads,
   "--routing": checkRouting,
   "--history": checkHistory,
+  "--risky-replay": checkRiskyReplay,
   "--schedules": checkSchedules,
   "--users": checkUsers,
   "--first-user": checkFirstUser,

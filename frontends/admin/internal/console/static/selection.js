@@ -45,20 +45,31 @@ export function taskDialog(queue, task, refresh, { title, label, done, about, to
   const conditions = el('span', {}, filterText(task.filter));
   let { filter } = task;
   let limit = 0;
+  const replays = task.history && !task.delete;
+  const missing = el('span', { class: 'warning', hidden: true }); // what the history does not cover
+  const reorder = el('input', { type: 'checkbox' });
   // A move selects the same messages as a deletion, which needs no destination. A filter needs a condition.
   const trial = { ...task, ...(to && { delete: true }), filter: Object.keys(filter).length ? filter : unexpired };
-  const counted = countLine(() => dryRun(queue, trial), things, done, (announced, { as_of: asOf }) => {
+  const counted = countLine(() => dryRun(queue, trial), things, done, (announced, { as_of: asOf, coverage }) => {
     limit = announced;
+    missing.hidden = !replays || !coverage;
+    fill(missing, coverage && `Warning: ${coverage.summary}.`);
     if (!filter.ref) filter = { as_of: asOf, ...filter };
     fill(conditions, filterText(filter));
   });
   dialog({
-    title, label, about: [counted, conditions, about], danger: task.delete, fields: to ? [field('Destination queue', to)] : [],
-    command: () => command(filterFlags(filter)),
+    title, label, about: [counted, conditions, ...(replays ? [missing] : []), about], danger: task.delete,
+    fields: [
+      to && field('Destination queue', to),
+      replays && field('Allow another order', reorder, 'Adds the copies of a FIFO group behind the messages that it has in the destination.'),
+    ].filter(Boolean),
+    command: () => command({ ...filterFlags(filter), 'allow-reorder': reorder.checked }),
     ready: () => limit > 0,
     async run() {
       const body = { ...task, filter, ...(to && { destination: to.value }) };
       if (limit < Infinity) body.count = limit;
+      if (reorder.checked) body.allow_reorder = true;
+      if (!missing.hidden) body.allow_incomplete = true; // the user confirms the task with the warning in view
       if (!task.delete) await confirmDiscards(tasks, body);
       const result = await runTask(tasks, body);
       refresh?.();
