@@ -212,7 +212,7 @@ func sendRepeated(c *harness.STOMPClient, queue, body string, repeats int, perio
 // testSharedRate lets a consumer on each protocol take its share of a backlog. A policy must give the queue a history and
 // a rate of 50/s. A busy machine only delays messages, so it cannot break the limit.
 func testSharedRate(t *testing.T, n *harness.Node, queue string) {
-	const share, perSecond, burst = 30, 50, 6
+	const share, perSecond, burst = 30, 50, 56 // the batches of SQS may use a second's allowance at once
 	harness.CLI(t, n, "queue", "create", queue)
 	var consumers []nextOrder
 	for _, connect := range orderConsumers {
