@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -35,7 +35,7 @@ const (
 	// ScheduleHeader is the user attribute in which each run carries the name of its schedule. The name is ActiveMQ's.
 	ScheduleHeader = "scheduledJobId"
 	// DueTimeHeader is the user attribute in which each run carries the time at which it was due, in Unix milliseconds.
-	DueTimeHeader = "scheduledDueTime"
+	DueTimeHeader = message.HeaderDueTime
 )
 
 // Schedule says when and where a message is sent. Set either Cron or Period, and either Queue or Topic.
@@ -146,7 +146,7 @@ func decodeSchedule(stored *Stored) (s storedSchedule, m Message, ok bool) {
 	return s, m, !r.Failed && (s.Cron != "" || s.Period > 0)
 }
 
-// runOf returns the message that the next run publishes. Its last attribute is the due time.
+// runOf returns the message that the next run publishes.
 func (s *storedSchedule) runOf(m Message, due int64) Message {
 	m.ID = NewMessageID()
 	m.TTL = s.ttl
@@ -163,9 +163,10 @@ func (s *storedSchedule) runOf(m Message, due int64) Message {
 	m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), func(a Attribute) bool {
 		return a.Name == ScheduleHeader || a.Name == DueTimeHeader
 	})
-	m.Attributes = append(m.Attributes,
-		Attribute{Name: ScheduleHeader, Value: []byte(s.Name)},
-		Attribute{Name: DueTimeHeader, Type: "Number.long", Value: strconv.AppendInt(nil, due, 10)})
+	m.Attributes = append(m.Attributes, Attribute{Name: ScheduleHeader, Value: []byte(s.Name)}, message.DueTime(due))
+	if errors.Is(checkMessage(&m, new(settings.QueueConfig)), ErrTooLarge) { // no room for the due time
+		m.Attributes = m.Attributes[:len(m.Attributes)-1]
+	}
 	return m
 }
 
@@ -403,20 +404,17 @@ func (s *Schedule) validateRun(creator *Client, run Message) error {
 
 // addRun adds the next run to the empty transaction tx.
 func (s *storedSchedule) addRun(tx *Tx, m Message, due int64) error {
-	cfg, err := tx.client.engine.targetConfig(&s.Schedule)
-	if err != nil {
-		return withDestination(err, "queue", s.Queue)
-	}
 	run := s.runOf(m, due)
-	if errors.Is(checkMessage(&run, cfg), ErrTooLarge) { // v0.2.0 accepted schedules that leave no room for the due time
-		run.Attributes = run.Attributes[:len(run.Attributes)-1]
-	}
 	if err := s.validateRun(tx.client, run); err != nil {
 		return err
 	}
 	if s.Topic != "" {
 		tx.copies++
 		return tx.add(txOp{topic: new(s.topicPublish(run))}, 1)
+	}
+	cfg, err := tx.client.engine.targetConfig(&s.Schedule)
+	if err != nil {
+		return withDestination(err, "queue", s.Queue)
 	}
 	if cfg.Kind != settings.KindFIFO && cfg.Forwarding.Empty() {
 		run.DedupID = ""

@@ -84,13 +84,39 @@ func TestDelayedRunKeepsItsDueTime(t *testing.T) {
 	})
 }
 
+func TestDueTimeDoesNotCountTowardSizeLimits(t *testing.T) {
+	for _, s := range []core.Schedule{{Queue: "q"}, {Topic: "t"}} {
+		withScheduleNode(t, func(n *scheduleNode) {
+			const limit = 1024
+			n.subscribe("q", "t", settings.QueueConfig{MaxMessageBytes: limit}, core.BindingOptions{})
+			s.Name = "s"
+			s.Cron = "0 * * * *"
+			n.ok(addSchedule(n.client, s, core.Message{Body: make([]byte, limit-len(core.ScheduleHeader+s.Name))}))
+			time.Sleep(90 * time.Minute)
+			got, err := n.client.Receive(n.t.Context(), "q", core.ReceiveOptions{Max: 10, Visibility: time.Hour}, nil)
+			n.ok(err)
+			if len(got) != 1 || len(slices.Collect(got[0].Attributes)) != 2 {
+				n.t.Errorf("%+v: got %d runs, want one with its job ID and due time", s, len(got))
+			}
+
+			tx := n.client.Begin()
+			padding := core.Attribute{Name: core.DueTimeHeader, Type: "Number.long", Value: make([]byte, limit)}
+			n.ok(tx.Publish("q", core.Message{Attributes: []core.Attribute{padding}}))
+			if _, err := tx.Commit(n.t.Context()); !errors.Is(err, core.ErrTooLarge) {
+				n.t.Errorf("got %v for a large attribute with that name", err)
+			}
+		})
+	}
+}
+
 func TestRunWithoutRoomForItsDueTimeIsStillSent(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
-		n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
-		n.putSchedule(core.Schedule{Name: "s", Queue: "a-1", Cron: "0 * * * *"}, strings.Repeat("x", 1000))
-		n.ok(n.as("ann").Delete(t.Context(), "a-1"))
-		n.ok(n.declare("ann", "a-1", settings.QueueConfig{MaxMessageBytes: 1024}))
-		n.after(90*time.Minute, "a-1", 1)
+		var m core.Message
+		for i := range core.MaxAttributes - 1 {
+			m.Attributes = append(m.Attributes, core.Attribute{Name: fmt.Sprint("a", i), Value: []byte("x")})
+		}
+		n.ok(addSchedule(n.as("operator"), core.Schedule{Name: "s", Queue: "q", Cron: "0 * * * *"}, m))
+		n.after(90*time.Minute, "q", 1)
 	})
 }
 

@@ -91,13 +91,14 @@ func (m *Message) CountedBytes() int {
 }
 
 // SizeBytes returns the size that is compared with message size limits. It is m.CountedBytes() minus the size of the
-// attributes that the broker adds: the system attributes, and the properties that record how and by whom the message
-// was published. An EncodedProperty attribute does count, because it holds application data.
+// attributes that the broker adds: the system attributes, the due time, and the properties that record how and by whom
+// the message was published. An EncodedProperty attribute does count, because it holds application data.
 func (m *Message) SizeBytes() int {
 	n := m.CountedBytes()
 	for i := range m.Attributes {
 		switch a := &m.Attributes[i]; {
 		case a.Kind == AttributeSystem && a.Name != EncodedProperty,
+			a.isDueTime(),
 			a.Kind == AttributeProperty &&
 				(a.Name == PropertyQoS || a.Name == PropertyRetain || a.Name == PropertyClientID):
 			n -= len(a.Name) + len(a.Type) + len(a.Value)

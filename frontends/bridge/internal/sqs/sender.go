@@ -120,7 +120,11 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 		}
 	}
 	// What the broker adds must not make a valid message poison.
-	for _, name := range [...]string{message.PropertyQoS, message.PropertyRetain, message.AttributeTopic} {
+	optional := []string{message.HeaderDueTime, message.PropertyQoS, message.PropertyRetain, message.AttributeTopic}
+	if aws.ToString(e.MessageAttributes[message.AttributePropertyList].StringValue) == "[]" {
+		optional = slices.Insert(optional, 0, message.AttributePropertyList) // it only marks that there are too many
+	}
+	for _, name := range optional {
 		if len(e.MessageAttributes) > maxAttributes {
 			delete(e.MessageAttributes, name)
 		}
