@@ -182,6 +182,7 @@ func sameDays(a, b cron.SpecSchedule) bool {
 		if t.IsZero() || !t.Equal(other) {
 			return false
 		}
+		t = t.Add(24*time.Hour - time.Second) // the library would search the rest of the day
 	}
 	return true
 }
