@@ -34,7 +34,7 @@ func sendJobs(t *testing.T, n *harness.Node, round int) []*sentJob {
 	jobs := make([]*sentJob, jobsPerFault)
 	byBody := map[string]*sentJob{}
 	for i := range jobs {
-		j := &sentJob{body: fmt.Sprint(round, "-", i), runs: 1 + i/2%2, due: time.Now().Add(jobDelay)}
+		j := &sentJob{body: fmt.Sprint("job-", round, "-", i), runs: 1 + i/2%2, due: time.Now().Add(jobDelay)}
 		c.Must(t, "SEND", j.body, "destination", []string{"/queue/jobs", "/topic/jobs"}[i%2],
 			"AMQ_SCHEDULED_DELAY", fmt.Sprint(jobDelay.Milliseconds()),
 			"AMQ_SCHEDULED_PERIOD", "100", "AMQ_SCHEDULED_REPEAT", strconv.Itoa(j.runs-1))
