@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,7 +38,7 @@ const (
 	// The pause after a sweep grows with the records that it kept, so that reading them takes little processor time.
 	minSweepPause    = time.Minute
 	sweepPausePerJob = time.Millisecond
-	// maxSweepIdle limits how long a record outlives a message that has expired or was erased before it was due.
+	// maxSweepIdle limits how long a record remains if its message expires or is erased before it is due.
 	maxSweepIdle = time.Hour
 )
 
@@ -131,7 +132,7 @@ func jobIDOf(holder string, s *Stored) string {
 		schedule, _, _ := decodeSchedule(s)
 		return schedule.JobID()
 	}
-	return message.JobID(s.ID, s.AttributeViews)
+	return message.JobID(s.ID, slices.Collect(s.AttributeViews))
 }
 
 // jobIndex finds jobs by their IDs. A record is stored in the same commit as its message, but counts only while the message
@@ -160,7 +161,7 @@ func (x *jobIndex) add(batch *commit.Batch, q *queue, d *pendingMessage, by *flo
 	if j.user == "" && by != nil && d.from != fromSchedule {
 		j.user = by.Client.User
 	}
-	batch.Put(j.put())
+	batch.PutSorted(j.put())
 	x.wakeSweep()
 }
 
@@ -355,7 +356,7 @@ func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, al
 			return true
 		}
 		if _, isJMS := s.Envelope(); isJMS {
-			if sent := message.JobID(s.ID, s.AttributeViews); sent != j.id {
+			if sent := message.JobID(s.ID, slices.Collect(s.AttributeViews)); sent != j.id {
 				aliases[sent] = j.id
 			}
 		}

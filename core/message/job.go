@@ -3,8 +3,8 @@ package message
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
-	"iter"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -18,8 +18,9 @@ const maxJobIDBytes = 256
 
 // JobID returns the ID of the job that a message with the given ID and attributes starts. As in ActiveMQ, that is the
 // JMSMessageID. The copies of a repeated message keep the one that their sender assigned.
-func JobID(id ID, attributes iter.Seq[Attribute]) string {
-	for a := range attributes {
+func JobID(id ID, attributes []Attribute) string {
+	for i := range attributes {
+		a := &attributes[i]
 		if a.Kind != AttributeSystem || a.Name != envelopeAttribute {
 			continue
 		}
@@ -33,6 +34,14 @@ func JobID(id ID, attributes iter.Seq[Attribute]) string {
 	return string(id.AppendJMS(make([]byte, 0, 48)))
 }
 
+// NewOrderedID is like NewID, but the ID starts with the time. The job IDs of consecutive messages are then neighbors in
+// the index, which makes them much cheaper to store.
+func NewOrderedID() ID {
+	id := NewID()
+	binary.BigEndian.PutUint32(id[:], uint32(time.Now().UnixMilli()))
+	return id
+}
+
 // NormalizeJobID returns the job ID that a client means by a message ID or a job ID.
 func NormalizeJobID(id []byte) string {
 	id = bytes.TrimPrefix(id, []byte(BareIDPrefix))
@@ -43,7 +52,7 @@ func NormalizeJobID(id []byte) string {
 }
 
 // SentAsJob reports whether a message that is due at the given time was sent with [Message.Job], which is not stored. It
-// goes by what else the message holds, and by the default delay of its queue.
+// infers that from the attributes of the message and the default delay of its queue.
 func (s *Stored) SentAsJob(due int64, queueDelay time.Duration) bool {
 	if s.DeadLetter.Reason != DeadLetterNone {
 		return false

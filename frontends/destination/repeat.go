@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/cronexpr"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -111,6 +112,9 @@ func (c *Conn) checkRepeat(o *Outgoing) error {
 		return err
 	}
 	o.Message.Job = r.delayed || r.period > 0
+	if o.Message.Job && o.Message.ID == (core.MessageID{}) {
+		o.Message.ID = message.NewOrderedID()
+	}
 	_, hasJobID := o.attribute(core.ScheduleHeader)
 	switch {
 	case r.ignored:

@@ -2,16 +2,29 @@ package stomp
 
 import (
 	"bytes"
+	"log/slog"
 	"strconv"
 	"testing"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/stomp/frame"
+	"github.com/leasemq/broker/storage"
 )
 
-// BenchmarkDelayedSend measures sends with a delay and their receipts over TCP, 100 at a time.
+// BenchmarkDelayedSend measures sends with a delay and their receipts over TCP, 100 at a time, with a store on disk.
 func BenchmarkDelayedSend(b *testing.B) {
 	const window = 100
-	address, _ := listenAndServe(b)
+	db, boot, err := storage.Open(storage.Options{Dir: b.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { _ = db.Close() })
+	onDisk := func(o *core.Options) {
+		o.Store = db
+		o.Committer = db
+		o.Boot = boot
+	}
+	address := serveTCP(b, newPlugin(b), newEngine(b, onDisk))
 	producer, err := dialPeer(address)
 	if err != nil {
 		b.Fatal(err)
