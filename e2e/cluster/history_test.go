@@ -149,7 +149,8 @@ func testReplay(t *testing.T, n *harness.Node, protocol, queue string) {
 		}
 	}
 
-	harness.CLI(t, n, "queue", "replay", queue, "--from", entries[0].Finished.At.Format(time.RFC3339), "--yes")
+	first := slices.MinFunc(entries, func(a, b exported) int { return a.Finished.At.Compare(b.Finished.At) })
+	harness.CLI(t, n, "queue", "replay", queue, "--from", first.Finished.At.Format(time.RFC3339), "--yes")
 	for i := range sent {
 		must(t, receive(sent[i : i+1])[0]())
 	}
