@@ -158,11 +158,12 @@ func (c *Client) seesJob(j *jobEntry) bool {
 func (c *Client) removeJobs(ctx context.Context, delayed, schedules string, selects func(*jobEntry) bool) (bool, error) {
 	e := c.engine
 	r := jobRemoval{client: c, tx: e.broker.Begin()}
+	flush := func() error { return r.flush(ctx) }
 	removeSelected := func(j *jobEntry) error {
 		if !selects(j) {
 			return nil
 		}
-		return r.add(j)
+		return r.add(ctx, j)
 	}
 	repeatQueues := map[string]bool{}
 	err := e.jobs.walk(ctx, delayed, removeSelected)
@@ -177,11 +178,11 @@ func (c *Client) removeJobs(ctx context.Context, delayed, schedules string, sele
 	// Each run of a schedule replaces its record, so read those again while none can run.
 	for holder := range repeatQueues {
 		if err == nil {
-			err = e.jobs.walkPaused(ctx, holder, schedules, removeSelected, r.flush)
+			err = e.jobs.walkPaused(ctx, holder, schedules, removeSelected, flush)
 		}
 	}
 	if err == nil {
-		err = r.flush()
+		err = flush()
 	}
 	if err == nil {
 		err = e.readBarrier(ctx)
@@ -198,7 +199,7 @@ type jobRemoval struct {
 }
 
 // add removes a job if that is pending, and if the client may.
-func (r *jobRemoval) add(j *jobEntry) error {
+func (r *jobRemoval) add(ctx context.Context, j *jobEntry) error {
 	c := r.client
 	e := c.engine
 	s, err := e.jobs.pending(j)
@@ -217,10 +218,11 @@ func (r *jobRemoval) add(j *jobEntry) error {
 	if err := j.deleteIn(r.tx); err != nil || len(r.tx.ops) < scheduleBatch {
 		return err
 	}
-	return r.flush()
+	return r.flush(ctx)
 }
 
-// deleteIn makes a transaction delete a pending job and its record.
+// deleteIn makes a transaction delete a pending job and its record. The job must be durable before the commit. The store
+// shows it earlier, but its queue would then ignore the deletion, and only the record would be deleted.
 func (j *jobEntry) deleteIn(tx *Tx) error {
 	holder, err := tx.client.engine.queueRecord(j.holder)
 	if errors.Is(err, ErrNoQueue) {
@@ -240,7 +242,13 @@ func (j *jobEntry) deleteIn(tx *Tx) error {
 }
 
 // flush commits the batch, without waiting until that is durable.
-func (r *jobRemoval) flush() error {
+func (r *jobRemoval) flush(ctx context.Context) error {
+	if len(r.tx.ops) == 0 {
+		return nil
+	}
+	if err := r.client.engine.readBarrier(ctx); err != nil { // see jobEntry.deleteIn
+		return err
+	}
 	_, _, err := r.tx.commit(nil)
 	r.tx = r.tx.client.Begin()
 	return err

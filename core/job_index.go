@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/core/internal/flow"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/paced"
+	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -140,10 +141,10 @@ func jobIDOf(holder string, s *Stored) string {
 type jobIndex struct {
 	engine  *Engine
 	changed chan struct{} // signaled when a sweep may have new work
-	// aliases is nil until backfill has finished. Version 0.2.0 gave schedules other names than their senders' JMSMessageIDs,
-	// so it maps those IDs to the names.
-	aliases      atomic.Pointer[map[string]string]
-	hasSchedules atomic.Bool // indexSchedules has finished
+	// aliases is nil until indexSchedules has finished. Version 0.2.0 gave schedules other names than their senders'
+	// JMSMessageIDs, so it maps those IDs to the names.
+	aliases     atomic.Pointer[map[string]string]
+	backfilling sync.Mutex // keeps concurrent requests from each reading all delayed messages
 }
 
 func newJobIndex(e *Engine) *jobIndex { return &jobIndex{engine: e, changed: make(chan struct{}, 1)} }
@@ -163,6 +164,20 @@ func (x *jobIndex) add(batch *commit.Batch, q *queue, d *pendingMessage, by *flo
 	}
 	batch.PutSorted(j.put())
 	x.wakeSweep()
+}
+
+// markImportedJobs finds the jobs among an operator's messages. An export does not say who has sent them.
+func markImportedJobs(pending []pendingMessage, queueDelay time.Duration) {
+	for i := range pending {
+		d := &pending[i]
+		if d.lane.Kind != PlaceDelayed || d.job != nil {
+			continue
+		}
+		var s Stored
+		if message.Decode(d.rec, &s) == nil && len(s.Topic) == 0 && s.SentAsJob(d.due, queueDelay) {
+			d.job = &jobEntry{id: jobIDOf("", &s), unattributed: true}
+		}
+	}
 }
 
 // describe returns the record for a job in the named queue, without its place.
@@ -288,46 +303,71 @@ func (x *jobIndex) sweepOnce(ctx context.Context) (kept int, firstDue int64, _ e
 	return kept, firstDue, err
 }
 
-// backfill adds the records for jobs that an earlier release has stored or run. Such a release may have been the primary
-// just before this engine, so each engine looks once, when it first fails to find a job or needs them all.
+// loadCompleteness finds out whether backfill can skip the delayed messages. Call it before the first commit, with the
+// value of record.SeqLimit. An error only causes a needless backfill.
+func (x *jobIndex) loadCompleteness(limit Seq) {
+	e := x.engine
+	if e.shard != HomeShard {
+		return
+	}
+	if limit == 0 {
+		isNew := true
+		err := e.store.Names("", "", func(string, QID) bool {
+			isNew = false
+			return false
+		})
+		e.seq.JobsIndexed.Store(isNew && err == nil)
+		return
+	}
+	indexedBelow, _ := record.ReadSeq(e.store, record.JobsIndexedBelow)
+	e.seq.JobsIndexed.Store(indexedBelow == limit)
+}
+
+// backfill adds the records for jobs that an earlier release has stored or run. It reads the delayed messages only once after
+// such a release has been the primary, or after a salvage.
 func (x *jobIndex) backfill(ctx context.Context) error {
-	if x.aliases.Load() != nil {
+	e := x.engine
+	if err := x.indexSchedules(ctx); err != nil {
+		return err
+	}
+	x.backfilling.Lock()
+	defer x.backfilling.Unlock()
+	if e.seq.JobsIndexed.Load() {
 		return nil
 	}
-	defer x.engine.store.HoldCache()()
-	aliases := map[string]string{}
-	var failure error
-	err := x.engine.store.Names("", "", func(name string, qid QID) bool {
-		failure = x.backfillQueue(ctx, name, qid, aliases)
-		return failure == nil
-	})
-	err = cmp.Or(err, failure)
+	defer e.store.HoldCache()()
+	err := x.backfillQueues(ctx, "", map[string]string{})
 	if err == nil {
-		x.aliases.Store(&aliases)
+		e.seq.JobsIndexed.Store(true)
 		x.wakeSweep()
 	}
 	return err
 }
 
-// indexSchedules is like backfill, but only for schedules, so it reads no delayed messages.
+// indexSchedules is like backfill, but only for schedules. Each engine reads them once.
 func (x *jobIndex) indexSchedules(ctx context.Context) error {
 	e := x.engine
 	if e.shard != HomeShard {
 		return errScheduleShard
 	}
-	if x.hasSchedules.Load() {
+	if x.aliases.Load() != nil {
 		return e.life.CheckServing()
 	}
-	var failure error
-	err := e.store.Names(repeatQueue, "", func(name string, qid QID) bool {
-		failure = x.backfillQueue(ctx, name, qid, map[string]string{})
-		return failure == nil
-	})
-	if err := cmp.Or(err, failure); err != nil {
+	aliases := map[string]string{}
+	if err := x.backfillQueues(ctx, repeatQueue, aliases); err != nil {
 		return err
 	}
-	x.hasSchedules.Store(true)
+	x.aliases.Store(&aliases)
 	return nil
+}
+
+// backfillQueues adds the missing records for the queues whose names have the prefix.
+func (x *jobIndex) backfillQueues(ctx context.Context, prefix string, aliases map[string]string) (failure error) {
+	err := x.engine.store.Names(prefix, "", func(name string, qid QID) bool {
+		failure = x.backfillQueue(ctx, name, qid, aliases)
+		return failure == nil
+	})
+	return cmp.Or(err, failure)
 }
 
 func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, aliases map[string]string) error {

@@ -197,13 +197,8 @@ func TestJobsOfAnEarlierReleaseAreFound(t *testing.T) {
 		n.ok(n.send("ann", "a-q", core.Message{
 			Body: []byte("stomp"), Origin: core.OriginSTOMP, Delay: time.Hour, Attributes: []core.Attribute{header},
 		}))
-		tx := n.as("operator").Begin()
-		for _, name := range n.jobRecords() {
-			n.ok(tx.DropRecord(name))
-		}
-		_, err := tx.Commit(t.Context())
-		n.ok(err)
-		n.restart()
+		n.dropJobRecords()
+		n.restartAfterEarlierRelease()
 
 		n.ok(n.removeJob("ann", "x5"))
 		n.listsJobs("ann", "x1 x2 x3 x4 stomp")

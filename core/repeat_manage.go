@@ -142,9 +142,13 @@ func (c *Client) removeSchedules(ctx context.Context, id string, accept func(Nam
 				e.noteRun(queue, &s.storedSchedule, nil)
 				return s.entry.deleteIn(tx)
 			})
-			if err == nil && len(tx.ops) > 0 {
-				_, err = tx.Commit(ctx)
+			if err != nil || len(tx.ops) == 0 {
+				return err
 			}
+			if err := e.readBarrier(ctx); err != nil { // a client can add a schedule during the pause; see jobEntry.deleteIn
+				return err
+			}
+			_, err = tx.Commit(ctx)
 			return err
 		})
 		if err != nil && !errors.Is(err, ErrNoQueue) {

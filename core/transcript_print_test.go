@@ -66,7 +66,8 @@ func (p *printer) change(c *change.Change) {
 		}
 	}
 	for i := range c.Edits {
-		if e := &c.Edits[i]; string(e.Key) != record.SeqLimit { // part of whichever Change comes first
+		e := &c.Edits[i]
+		if name := string(e.Key); name != record.SeqLimit && name != record.JobsIndexedBelow { // part of whichever Change comes first
 			p.lines = append(p.lines, p.edit(e, c.Time))
 		}
 	}

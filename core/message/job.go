@@ -58,7 +58,10 @@ func (s *Stored) SentAsJob(due int64, queueDelay time.Duration) bool {
 		return false
 	}
 	if e, ok := s.Envelope(); ok {
-		return !e.Reissued && due-s.EnqueuedAt != queueDelay.Milliseconds()
+		if e.Reissued { // a repetition, or a moved message, which has about the queue's delay
+			return queueDelay == 0
+		}
+		return due-s.EnqueuedAt != queueDelay.Milliseconds()
 	}
 	for a := range s.AttributeViews {
 		if a.Kind == AttributeProperty && IsSchedulerHeader(a.Name) { // version 0.2.0 stored STOMP's headers

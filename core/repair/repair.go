@@ -126,6 +126,7 @@ func Repair(store Store) ([]Queue, error) {
 	err = errors.Join(err, store.Records(record.BindingPrefix, "", rp.repairBinding), rp.repairBroadcasts())
 	// The stored limit may be lost or older than the messages. New messages must sort after all of them.
 	limit, limitErr := record.ReadSeq(store, record.SeqLimit)
+	rp.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(record.JobsIndexedBelow)}) // jobs may have lost their records
 	rp.put(record.PutSeq(record.SeqLimit, max(limit, rp.highest+1)))
 	return all, errors.Join(err, limitErr, rp.err, store.Commit(rp.edits))
 }

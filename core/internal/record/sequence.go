@@ -14,6 +14,8 @@ import (
 const (
 	// SeqLimit is greater than every sequence number and QID in the store.
 	SeqLimit = "sequence-limit"
+	// JobsIndexedBelow equals SeqLimit if every delayed job has its record. An earlier release raises only SeqLimit.
+	JobsIndexedBelow = "jobs-indexed-below"
 	// UncleanBelow is the first sequence number assigned after the latest crash.
 	UncleanBelow = "unclean-below"
 	// EraseFrom is the ID of the oldest segment that may still hold a shared body which someone has erased.
