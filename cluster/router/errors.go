@@ -90,6 +90,8 @@ var sentinels = []error{
 	61: core.ErrUpgradePending,
 	62: core.ErrNoHistory,
 	63: core.ErrNoSchedule,
+	64: budget.ErrSpaceShare,
+	65: budget.ErrMemoryShare,
 }
 
 // wireError is the form of an error that crosses a link.
