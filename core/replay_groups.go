@@ -32,12 +32,24 @@ func (c *Client) ReorderedGroups(ctx context.Context, o MoveOptions, limit int) 
 	if err := e.readBarrier(ctx); err != nil {
 		return nil, err
 	}
+	// Sorting costs several times as much as a scan, and matters only if the replay may end before a group's turn.
+	unlimited := o
+	unlimited.Limit = 0
+	groups, err = e.groupsInDestination(ctx, unlimited, destination, limit)
+	if err != nil || len(groups) == 0 || o.Limit == 0 {
+		return groups, err
+	}
+	return e.groupsInDestination(ctx, o, destination, limit)
+}
+
+// groupsInDestination returns up to limit groups that the replay o would copy, and that have messages in the destination.
+func (e *Engine) groupsInDestination(ctx context.Context, o MoveOptions, destination QID, limit int) (groups []string, _ error) {
 	r, err := e.newHistoryReader(o.Source, o.Filter)
 	if err != nil {
 		return nil, err
 	}
 	for copies := cmp.Or(o.Limit, math.MaxInt64); copies > 0 && len(groups) < limit && !r.order.ended(); {
-		copied, err := r.nextGroups(int(min(copies, moveBatch)))
+		copied, err := r.nextGroups(int(min(copies, moveBatch)), o.Limit > 0)
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return groups, err
 		}
@@ -57,19 +69,34 @@ func (c *Client) ReorderedGroups(ctx context.Context, o MoveOptions, limit int) 
 	return groups, nil
 }
 
-// nextGroups returns the group of each of the next copies that a replay would make, up to limit. It returns none while it sorts.
-func (r *mover) nextGroups(limit int) (groups []string, _ error) {
-	if len(r.order.next) == 0 {
+// nextGroups returns the group of each of the next copies that a replay would make, up to limit. Unless sorted is set, it
+// ignores limit, and follows the order of the history. An empty result is not the end.
+func (r *mover) nextGroups(limit int, sorted bool) (groups []string, err error) {
+	order := &r.order
+	var scan *search
+	switch {
+	case !sorted:
+		if _, scan, err = r.scanEntries(order.scanFrom, r.period); err != nil {
+			return nil, err
+		}
+		r.period = scan.period
+		order.scanFrom = scan.page.Next.Seq
+		order.scanned = !scan.page.More
+	case len(order.next) == 0:
 		return nil, r.sortStep()
+	default:
+		scan = r.newScan(PeekPos{}, limit)
+		entries, err := r.readEntries(scan, order.next[:min(limit, len(order.next))])
+		if err != nil {
+			return nil, err
+		}
+		r.pass(entries)
 	}
-	scan := r.newScan(PeekPos{}, limit)
-	entries, err := r.readEntries(scan, r.order.next[:min(limit, len(r.order.next))])
-	r.pass(entries)
 	for i := range scan.batch {
 		c := &scan.batch[i]
 		if f, _ := c.Finished(); !c.gone && !f.ContentDropped {
 			groups = append(groups, string(c.Group))
 		}
 	}
-	return groups, err
+	return groups, nil
 }
