@@ -67,12 +67,16 @@ func (t *historyTable) reclaimIfDue(e *Engine) *historyReclaim {
 // awaitHistorySpace delays an operation that stores messages while the histories hold the space that it may need. It takes the
 // first result of publishRefusals, and returns its value after the wait. The caller has locked no queue.
 func (e *Engine) awaitHistorySpace(noSpace error) error {
+	var deadline time.Time
 	for range 2 { // a reclaim that was already running frees only what was owed at its start
 		running := e.histories.reclaimIfDue(e)
 		if running == nil {
 			break
 		}
-		e.life.Sleep(time.Until(running.deadline), running.done)
+		if deadline.IsZero() {
+			deadline = running.deadline
+		}
+		e.life.Sleep(time.Until(deadline), running.done)
 		if noSpace != nil {
 			noSpace, _ = e.publishRefusals()
 		}

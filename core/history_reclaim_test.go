@@ -3,8 +3,10 @@ package core_test
 import (
 	"crypto/rand"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
@@ -86,4 +88,35 @@ func TestHistoryLeavesASmallStoreToLiveMessages(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSendWaitsAtMostTenSecondsForAHistory(t *testing.T) {
+	var free atomic.Int64
+	free.Store(1 << 30)
+	tune := func(o *core.Options) {
+		o.Space = func() (int64, int64) { return 64 << 20, free.Load() }
+		o.Reclaim = func(cancel <-chan struct{}, _ int64) {
+			select {
+			case <-time.After(8 * time.Second):
+			case <-cancel:
+			}
+		}
+	}
+	withHistory(t, settings.QueueConfig{}, tune, func(n historyNode) {
+		for range 40 {
+			n.send(strings.Repeat("x", 100<<10))
+		}
+		held := n.receive("q", 20)
+		n.consume("q")
+		free.Store(1 << 20)
+		go func() {
+			time.Sleep(time.Second) // the first reclaim has begun, so these entries need a second one
+			n.settle("q", core.Settlement{}, held...)
+		}()
+		began := time.Now()
+		n.send("live")
+		if waited := time.Since(began); waited == 0 || waited > 10*time.Second {
+			n.t.Errorf("the send has waited for %v", waited)
+		}
+	})
 }
