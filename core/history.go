@@ -160,6 +160,7 @@ func (e *Engine) deleteDamagedHistory(source string) error {
 	if err != nil {
 		return err
 	}
+	e.histories.changedAt.Store(e.clock.Now()) // its successor starts with a gap up to now
 	if q := e.queues.get(source); q != nil {
 		q.mu.Lock()
 		q.history.Store(nil)

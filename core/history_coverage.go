@@ -46,7 +46,8 @@ func (c *Client) HistoryCoverage(name string, f inspect.Filter) (Coverage, error
 			now := e.clock.Now()
 			known = history.coverageLocked()
 			q.endOpenGapLocked(&known, now)
-			if history.lanes.Expiry().Expired(lanes.Times{EnqueuedAt: oldest}, now) { // it is hidden until it is removed
+			hidden := oldest != 0 && history.lanes.Expiry().Expired(lanes.Times{EnqueuedAt: oldest}, now)
+			if hidden { // its gap is stored only when it is removed
 				known.Add(message.Gap{Until: now - history.rec.Config.Retention.Milliseconds() + 1, Reason: message.GapAgedOut})
 			}
 			return nil
@@ -149,13 +150,17 @@ func (q *queue) syncCoverageLocked() {
 	e := q.engine
 	q.editCoverageLocked(func(c *record.Coverage, history *queue) {
 		now := e.clock.Now()
+		offUntil := now
+		if !q.loaded { // an idle queue learns of a policy only now, but has finished nothing since its settings changed
+			offUntil = max(e.histories.changedAt.Load(), q.rec.ModifiedAt)
+		}
 		left := q.journal.State.Left()
 		st := &history.journal.State
 		// Without a record, the counters prove that nothing is missing if every message that has left q has had an entry.
 		lacksEntries := history.rec.Coverage == nil && left != st.Ordinal
 		switch {
 		case lacksEntries && history.rec.CreatedAt >= e.histories.startedAt:
-			c.Add(message.Gap{Until: now + 1, Reason: message.GapOff})
+			c.Add(message.Gap{Until: offUntil + 1, Reason: message.GapOff})
 		case lacksEntries || c.Removed != st.Left():
 			c.Add(message.Gap{Until: e.histories.startedAt + 1, Reason: message.GapUnknown})
 		}
@@ -170,7 +175,7 @@ func (q *queue) syncCoverageLocked() {
 		if reason == c.Open.Reason {
 			return
 		}
-		q.endOpenGapLocked(c, now)
+		q.endOpenGapLocked(c, offUntil)
 		if reason != "" {
 			c.Open = message.Gap{From: now, Reason: reason}
 			c.LeftAtOpen = left

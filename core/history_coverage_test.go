@@ -41,17 +41,25 @@ func (n historyNode) wantGaps(f inspect.Filter, want ...message.GapReason) {
 // forgetCoverage restarts the node with the record of the history as version 0.2.0 stores it.
 func (n historyNode) forgetCoverage() {
 	n.t.Helper()
+	n.rewriteRecord(func(stored []byte) []byte {
+		rec, err := record.DecodeQueue(stored)
+		n.ok(err)
+		rec.Coverage = nil
+		return record.EncodeQueue(rec)
+	})
+}
+
+// rewriteRecord restarts the node with another record for the history.
+func (n historyNode) rewriteRecord(rewrite func(stored []byte) []byte) {
+	n.t.Helper()
 	qid, err := n.db.QueueID("$history/q")
 	n.ok(err)
 	stored, err := n.db.QueueRecord(qid)
 	n.ok(err)
-	rec, err := record.DecodeQueue(stored)
-	n.ok(err)
-	rec.Coverage = nil
 	now := n.engine.Now()
 	n.ok(n.engine.Close())
 	done := make(chan error, 1)
-	edit := change.Edit{Kind: change.EditPutQueue, Ref: change.Ref{QID: qid}, Value: record.EncodeQueue(rec)}
+	edit := change.Edit{Kind: change.EditPutQueue, Ref: change.Ref{QID: qid}, Value: rewrite(stored)}
 	n.db.Submit(&change.Change{Time: now, Edits: []change.Edit{edit}}, func(_ change.Pos, err error) { done <- err })
 	n.ok(<-done)
 	n.ok(n.db.Close())
@@ -118,6 +126,15 @@ func TestHistoryKnowsItsGaps(t *testing.T) {
 		"purged": {message.GapErased, func(n historyNode) int64 {
 			at := n.finish("lost")
 			n.ok(n.operator().Purge(n.t.Context(), "q"))
+			return at
+		}},
+		"damaged and purged": {message.GapOff, func(n historyNode) int64 {
+			n.finish("earlier")
+			n.rewriteRecord(func([]byte) []byte { return []byte("damaged") })
+			time.Sleep(time.Minute)
+			at := n.finish("lost")
+			time.Sleep(time.Hour) // the queue leaves the memory
+			n.ok(n.operator().PurgeHistory(n.t.Context(), "q"))
 			return at
 		}},
 		"removed by 0.2.0": {message.GapUnknown, func(n historyNode) int64 {
@@ -193,6 +210,45 @@ func TestReplayCountsTheEntriesThatLeaveBeforeTheirTurn(t *testing.T) {
 				if task := n.awaitTask(); task.Moved != 2 || task.ToMove != 5 || task.Expired != 3 {
 					n.t.Errorf("the replay ended as %+v", task)
 				}
+			})
+		})
+	}
+}
+
+func TestEmptyHistoryOfAnIdleQueueHasNoGap(t *testing.T) {
+	withHistory(t, settings.QueueConfig{History: time.Hour}, nil, func(n historyNode) {
+		time.Sleep(3 * time.Hour)
+		n.wantGaps(inspect.Filter{From: 1})
+	})
+}
+
+func TestPolicyCoversAnIdleQueueFromTheStart(t *testing.T) {
+	for name, turnOff := range map[string]func(n historyNode){
+		"first history": func(n historyNode) {
+			n.ok(n.client.Delete(n.t.Context(), "q"))
+			n.declare("q", settings.QueueConfig{})
+		},
+		"off and on": func(n historyNode) {
+			n.finish("earlier")
+			n.setHistory(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
+				turnOff(n)
+				time.Sleep(time.Minute)
+				lostAt := n.finish("lost")
+				time.Sleep(time.Hour)
+				if core.IsLoaded(n.engine, "q") {
+					n.t.Fatal("the queue is still in memory")
+				}
+				n.engine.SetPolicies(historyPolicy(week))
+				time.Sleep(time.Second)
+				deployedAt := n.engine.Now()
+				time.Sleep(time.Second)
+				n.finish("kept")
+				n.wantGaps(inspect.Filter{From: deployedAt})
+				n.wantGaps(inspect.Filter{From: lostAt, Until: lostAt + 1}, message.GapOff)
 			})
 		})
 	}

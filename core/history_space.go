@@ -31,7 +31,8 @@ type historyTable struct {
 	maxBatchBytes int                                       // of the entries with content in one Change
 	startedAt     int64                                     // when the engine started, in Unix milliseconds
 
-	exports exportCache
+	exports   exportCache
+	changedAt atomic.Int64 // when the policies were last set or a damaged history was deleted, in Unix milliseconds
 
 	started sync.Once
 	total   atomic.Int64 // sum of bytes
@@ -57,11 +58,13 @@ func (t *historyTable) init(o *Options, limits commitLimits) {
 	t.maxBatchBytes = min(limits.messages, defaultFanoutBytes)
 	t.limit.Store(math.MaxInt64)
 	t.bytes = make(map[string]int64)
+	t.exports.idleSince = make(map[*mover]int64)
 }
 
 // load finds the stored histories.
 func (t *historyTable) load(e *Engine) error {
 	t.startedAt = e.clock.Now()
+	t.changedAt.Store(t.startedAt)
 	err := e.store.Names(settings.HistoryPrefix, "", func(name string, qid QID) bool {
 		if e.isHistory(name) {
 			st, _ := record.ReadQueueState(e.store, qid) // damage is reported when the history is used

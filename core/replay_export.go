@@ -2,8 +2,9 @@ package core
 
 import (
 	"context"
+	"maps"
+	"math"
 	"reflect"
-	"slices"
 	"sync"
 
 	"github.com/leasemq/broker/core/inspect"
@@ -11,8 +12,10 @@ import (
 
 const (
 	// maxExports limits the exports whose order is kept between two pages. Each takes up to about 3 MiB, and 24 bytes for
-	// every 256 entries. Any other export sorts its remaining entries again.
+	// every 256 entries. Any other export sorts its remaining entries again for each page.
 	maxExports = 8
+	// maxExportIdleMS is how long an export that may have been abandoned keeps its order while others need the room.
+	maxExportIdleMS = 10_000
 	// maxExportSteps limits the calls of mover.sortStep for one page.
 	maxExportSteps = 64
 )
@@ -23,33 +26,47 @@ type ExportPos struct {
 	Last Seq // the end of the history when the export began
 }
 
-// exportCache holds the readers of the unfinished exports, least recently used first. A reader in use is not in it.
+// exportCache holds the readers of the unfinished exports. A new export never displaces an active one, because exports that
+// displaced each other in turn would start their sorts again forever.
 type exportCache struct {
-	mu      sync.Mutex
-	readers []*mover
+	mu        sync.Mutex
+	idleSince map[*mover]int64 // in Unix milliseconds, or readerInUse
 }
 
-// take returns the reader that continues where the new reader r starts, or else r.
-func (c *exportCache) take(r *mover) *mover {
+const readerInUse = math.MaxInt64
+
+// take returns the reader that continues where the new reader r starts, or else r. The caller must call release.
+func (c *exportCache) take(r *mover, continues bool, now int64) *mover {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i, kept := range c.readers {
+	for kept, since := range c.idleSince {
+		if !continues || since == readerInUse {
+			continue
+		}
 		samePlace := kept.incarnation == r.incarnation && kept.last == r.last && kept.next == r.next
 		if samePlace && reflect.DeepEqual(kept.Filter, r.Filter) {
-			c.readers = slices.Delete(c.readers, i, i+1)
+			c.idleSince[kept] = readerInUse
 			return kept
 		}
+	}
+	if len(c.idleSince) == maxExports {
+		maps.DeleteFunc(c.idleSince, func(_ *mover, since int64) bool { return since < now-maxExportIdleMS })
+	}
+	if len(c.idleSince) < maxExports {
+		c.idleSince[r] = readerInUse
 	}
 	return r
 }
 
-func (c *exportCache) put(r *mover) {
+// release keeps a reader for the next page if there is one, and if take has found room for it.
+func (c *exportCache) release(r *mover, more bool, now int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.readers) == maxExports {
-		c.readers = slices.Delete(c.readers, 0, 1)
+	if _, hasRoom := c.idleSince[r]; hasRoom && more {
+		c.idleSince[r] = now
+	} else {
+		delete(c.idleSince, r)
 	}
-	c.readers = append(c.readers, r)
 }
 
 // ExportHistory is like [Client.Search] for the history of the named queue, but returns up to limit entries in the order of a
@@ -71,18 +88,17 @@ func (c *Client) ExportHistory(
 	if err != nil {
 		return SearchPage{}, after, err
 	}
-	if after != (ExportPos{}) {
+	continues := after != ExportPos{}
+	if continues {
 		r.next.Seq = after.Next
 		r.last = after.Last
-		r = e.histories.exports.take(r)
 	}
+	r = e.histories.exports.take(r, continues, e.clock.Now())
 	page, err := r.exportPage(max(limit, 1))
+	next := ExportPos{Next: r.next.Seq, Last: r.last}
+	e.histories.exports.release(r, err == nil && page.More, e.clock.Now())
 	if err != nil {
 		return SearchPage{}, after, err
-	}
-	next := ExportPos{Next: r.next.Seq, Last: r.last}
-	if page.More {
-		e.histories.exports.put(r)
 	}
 	return page, next, nil
 }

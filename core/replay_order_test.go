@@ -110,3 +110,36 @@ func TestReorderedGroups(t *testing.T) {
 		want(core.MoveOptions{Destination: "standard"})
 	})
 }
+
+func TestManyExportsOfLargeHistoriesAllEnd(t *testing.T) {
+	const entries, exports, maxRounds = 9000, 9, 30 // sorting these entries takes more than one page
+	withHistory(t, settings.QueueConfig{}, nil, func(n historyNode) {
+		for range entries / 100 {
+			n.publish(slices.Repeat([]core.Message{{Body: []byte("x")}}, 100)...)
+		}
+		n.consume("q")
+		var pos [exports]core.ExportPos
+		var exported [exports]int
+		step := func(i int) {
+			page, next, err := n.operator().ExportHistory(n.t.Context(), "q", inspect.Filter{From: int64(i + 1)}, pos[i], 1000)
+			n.ok(err)
+			pos[i] = next
+			exported[i] += len(page.Messages)
+		}
+		for i := range exports { // these are abandoned
+			_, _, err := n.operator().ExportHistory(n.t.Context(), "q", inspect.Filter{From: int64(100 + i)}, core.ExportPos{}, 1)
+			n.ok(err)
+		}
+		time.Sleep(time.Minute)
+		for round := 0; slices.Min(exported[:]) < entries; round++ {
+			if round == maxRounds {
+				n.t.Fatalf("after %d pages each, the exports have %v entries", round, exported)
+			}
+			for i := range exports {
+				if exported[i] < entries {
+					step(i)
+				}
+			}
+		}
+	})
+}
