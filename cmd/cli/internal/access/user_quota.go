@@ -1,6 +1,7 @@
 package access
 
 import (
+	"errors"
 	"net/url"
 	"strconv"
 
@@ -69,7 +70,13 @@ func newQuotaSetCommand(std command.Streams, c *command.Client) *cobra.Command {
 			return err
 		})
 	}
-	count := func(text string) (int64, error) { return strconv.ParseInt(text, 10, 64) }
+	count := func(text string) (int64, error) {
+		n, err := strconv.ParseInt(text, 10, 64)
+		if err != nil {
+			return 0, errors.New("use a whole number without a unit, unlimited or default")
+		}
+		return n, nil
+	}
 	add("connections", "connections", "open connections", count)
 	add("queues", "queues", "the queues that the user has created", count)
 	add("subscriptions", "subscriptions", "subscriptions, including offline ones", count)
