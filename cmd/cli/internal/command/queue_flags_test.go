@@ -18,6 +18,8 @@ func TestEveryQueueSettingHasAFlag(t *testing.T) {
 		text := samples[f.Kind]
 		if f.OneOf != nil {
 			text = f.OneOf[0]
+		} else if f.Key == "delivery_rate" {
+			text = "5/s"
 		}
 		want := strings.Replace(text, "k=v", "{k: v}", 1)
 		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)
