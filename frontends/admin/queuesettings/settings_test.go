@@ -19,7 +19,11 @@ func TestEverySettingIsMapped(t *testing.T) {
 	}
 	want := Settings{}
 	for _, f := range configs.QueueFields() {
-		value, err := decodeValue(f, []byte(samples[f.Kind]))
+		sample := samples[f.Kind]
+		if f.Key == "delivery_rate" {
+			sample = `"50/s"`
+		}
+		value, err := decodeValue(f, []byte(sample))
 		if err != nil {
 			t.Fatalf("decode a sample value for %s: %v", f.Key, err)
 		}
@@ -28,7 +32,6 @@ func TestEverySettingIsMapped(t *testing.T) {
 			want[f.Key] = f.OneOf[len(f.OneOf)-1]
 		}
 	}
-	want["delivery_rate"] = "50/s"
 	want["fifo"] = false // a priority queue cannot also be FIFO
 	c, err := want.NewConfig("q", nil)
 	if err != nil {

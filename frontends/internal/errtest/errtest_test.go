@@ -15,6 +15,7 @@ func TestEveryCoreErrorIsClassified(t *testing.T) {
 		// Wrapped in a classified error, or converted by the caller.
 		"ErrRate", "ErrNotBridge", "ErrInvalidCarried", "ErrInvalidPath", "ErrEncoding", "ErrSyntax", "ErrTopic",
 		"ErrFilter", "ErrInUse", "ErrClaimed", "ErrNoClaim",
+		"ErrSpaceShare", "ErrMemoryShare", // these wrap ErrQuota
 		// Reasons for the end of a connection.
 		"ErrClientLeft", "ErrExhausted",
 		"ErrInterceptorPanic", // an internal error, which the core logs
