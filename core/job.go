@@ -44,7 +44,7 @@ var (
 	errForeignJob = fmt.Errorf("%w: removing another user's job needs the write permission on its destination",
 		ErrForbidden)
 	errNamedJob = fmt.Errorf("%w: the job is a named schedule; an operator can remove it with 'broker schedule rm'",
-		ErrForbidden)
+		ErrInvalidArgument)
 	errUnattributedJobs = fmt.Errorf("%w: your jobs were removed, but others remain whose sender is unknown, because they "+
 		"were imported or stored by an earlier release; remove those by their IDs", ErrInvalidArgument)
 )
@@ -52,8 +52,8 @@ var (
 // RemoveJob removes the jobs that have the given ID or JMSMessageID, and waits until that is durable. If the client's user has
 // none, it removes those of other users, for which it needs the write permission on their destinations.
 //
-// A job that has run or has never existed is no error. RemoveJob fails with ErrForbidden for an operator's schedule, and with
-// ErrCrossShard if the job may be on another shard.
+// A job that has run or has never existed is no error. RemoveJob fails with ErrInvalidArgument for an operator's schedule,
+// and with ErrCrossShard if the job may be on another shard.
 func (c *Client) RemoveJob(ctx context.Context, id string) error {
 	e := c.engine
 	if err := e.jobs.beginAction(ctx); err != nil {

@@ -128,7 +128,7 @@ func TestJobsOfOtherUsersNeedPermissions(t *testing.T) {
 		n.listsJobs("ann", "")
 
 		n.putSchedule(core.Schedule{Name: "nightly", Queue: "a-q", Cron: "0 0 * * *"}, "named")
-		n.fails(n.removeJob("ann", "nightly"), core.ErrForbidden, "named schedule")
+		n.fails(n.removeJob("ann", "nightly"), core.ErrInvalidArgument, "named schedule")
 		n.listsJobs("ann", "")
 	})
 }

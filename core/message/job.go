@@ -64,7 +64,7 @@ func (s *Stored) SentAsJob(due int64, queueDelay time.Duration) bool {
 		return due-s.EnqueuedAt != queueDelay.Milliseconds()
 	}
 	for a := range s.AttributeViews {
-		if a.Kind == AttributeProperty && IsSchedulerHeader(a.Name) { // version 0.2.0 stored STOMP's headers
+		if a.Kind == AttributeProperty && IsSchedulerHeader(a.Name) { // STOMP stores the header
 			return true
 		}
 	}

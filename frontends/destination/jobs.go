@@ -1,6 +1,7 @@
 package destination
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -32,6 +33,9 @@ const (
 	browseBatch      = 256
 	browseBatchBytes = 256 << 10
 )
+
+var errBrowseIncomplete = fmt.Errorf("%w: the replies to BROWSE are incomplete, because their destination is full; "+
+	"reply to a larger queue, or set ACTION_START_TIME and ACTION_END_TIME", core.ErrInvalidArgument)
 
 // jobRequest is a message to the management topic.
 type jobRequest struct {
@@ -121,6 +125,9 @@ func (c *Conn) browseJobs(r jobRequest) error {
 		}
 		batch = nil
 		size = 0
+		if errors.Is(err, core.ErrQueueFull) {
+			return errBrowseIncomplete
+		}
 		return err
 	}
 	err = c.client.VisitJobs(c.conn.Context(), r.during, func(j core.Job) error {

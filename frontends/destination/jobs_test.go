@@ -8,6 +8,7 @@ import (
 
 	gostomp "github.com/go-stomp/stomp/v3"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -152,6 +153,34 @@ func TestBrowseExceedsThePrefetchOfItsConnection(t *testing.T) {
 		must(t, c.Write(c.message(openwiretest.Queue("q"), "m", jobKinds[0]...)))
 	}
 	c.browse(c.replyQueue(), strings.Repeat("m ", total))
+}
+
+func TestBrowseFailsIfItsRepliesDoNotFit(t *testing.T) {
+	c := newShards(t, 1).jms(0, wire.ConnectionInfo{})
+	for range 70 { // a temporary queue holds 64 MiB
+		must(t, c.Request(c.message(openwiretest.Queue("q"), strings.Repeat("x", 1_000_000), jobKinds[0]...)))
+	}
+	request := c.message(openwiretest.Topic(managementTopic), "", "AMQ_SCHEDULER_ACTION:BROWSE")
+	request.ReplyTo = c.temporary(wire.TempQueue, "replies")
+	wantText(t, c.Request(request), "incomplete")
+}
+
+func TestStoredSTOMPMessageShowsWhetherItIsAJob(t *testing.T) {
+	s := newShards(t, 1)
+	conn := s.stomp(0, "")
+	for _, header := range []string{"AMQ_SCHEDULED_DELAY:3600000", "x-delay:3600000"} {
+		must(t, conn.Send("/queue/q", "", []byte(header), append(stompHeaders([]string{header}), gostomp.SendOpt.Receipt)...))
+	}
+	page, err := s.Client(0).Search(t.Context(), "q", core.SearchOptions{Browse: true, Limit: 2})
+	if len(page.Messages) != 2 || err != nil {
+		t.Fatalf("found %d messages, %v", len(page.Messages), err)
+	}
+	for _, m := range page.Messages {
+		want := strings.HasPrefix(string(m.Body), "AMQ")
+		if got := m.SentAsJob(int64(m.Place.N), 0); got != want {
+			t.Errorf("an import takes the message with %s for a job: %t, want %t", m.Body, got, want)
+		}
+	}
 }
 
 func TestActionsAreRefusedIfAnotherShardMayHaveTheJob(t *testing.T) {

@@ -60,7 +60,10 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 		}
 		m, err := r.Encode(values)
 		for i := 0; i < len(targets) && err == nil; i++ {
-			err = c.publishReplies(targets[i], m)
+			t := targets[i]
+			if err = c.publishReplies(t, m); t.Temporary && t.Queue != "" && c.DropReply(t.Queue, err) {
+				err = nil
+			}
 		}
 		return err
 	}
@@ -103,8 +106,8 @@ func (c *Conn) publishReplies(t Target, msgs ...core.Message) (err error) {
 	if t.Topic != "" {
 		publish := core.TopicPublish{Topic: t.Topic, Messages: msgs, Unreliable: true, Reply: t.Temporary}
 		_, err = c.client.PublishTopic(ctx, publish, nil)
-	} else if _, err = c.client.Publish(ctx, t.Queue, msgs, nil); t.Temporary && c.DropReply(t.Queue, err) {
-		return nil
+	} else {
+		_, err = c.client.Publish(ctx, t.Queue, msgs, nil)
 	}
 	return err
 }

@@ -212,7 +212,8 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 }
 
 // isInstruction reports whether a stored attribute would instruct the broker if a consumer forwarded it as a header.
-// Version 0.2.0 stored the instructions of a SEND, and other protocols treat x-delay as an ordinary property.
+// A SEND stores its delay, version 0.2.0 stored its other instructions too, and other protocols
+// treat x-delay as an ordinary property.
 func isInstruction(m *core.Stored, a *core.Attribute) bool {
 	switch {
 	case a.Name == "x-delay":
