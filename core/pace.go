@@ -74,10 +74,14 @@ func (p *pace) batchAt(n int, marginMS int64) int64 {
 }
 
 // waitingBatchAt returns when a receive that waits for n messages is served. If the limit keeps them from being allowed
-// in the time of their slots, it gets fewer. Otherwise, a rate of 15/s could deliver only one batch of 10 per second.
+// in the time of their slots, it gets fewer. Otherwise, a rate of 15/s could deliver only one batch of 10 per second. It
+// waits longer as long as that loses no allowance, unless it would hold up single deliveries.
 func (p *pace) waitingBatchAt(n int) int64 {
-	giveUpAt := p.batchTurnAt + (time.Duration(n) * p.interval).Milliseconds() + paceMarginMS
-	return min(p.batchAt(n, paceMarginMS), max(giveUpAt, p.batchAt(1, paceMarginMS)))
+	giveUpAt := p.batchTurnAt + (time.Duration(n) * p.interval).Milliseconds()
+	if hasSingles := p.slotAt(p.singles, 1)+paceWindowMS > p.batchTurnAt; !hasSingles {
+		giveUpAt = max(giveUpAt, p.slotAt(p.all, 1)+paceCredit.Milliseconds())
+	}
+	return min(p.batchAt(n, paceMarginMS), max(giveUpAt+paceMarginMS, p.batchAt(1, paceMarginMS)))
 }
 
 // singlesAt returns when the nth next single delivery is allowed.

@@ -137,6 +137,23 @@ func TestRateGivesWholeBatchesToWorkersBelowIt(t *testing.T) {
 	}
 }
 
+// Workers that start together need more than the first second may hold, but much less than the rate.
+func TestRateGivesWholeBatchesToWorkersThatStartTogether(t *testing.T) {
+	for rate, count := range map[string]int{"20/s": 3, "50/s": 6, "100/s": 12} {
+		withPacedQueue(t, settings.KindStandard, rate, func(p *pacedQueue) {
+			p.fill(600)
+			var workers []*pacedWorker
+			for range count {
+				workers = append(workers, p.work(longPolls(), 3*time.Second))
+			}
+			time.Sleep(10 * time.Second)
+			for _, w := range workers {
+				p.expectBatches(w, 3, 10)
+			}
+		})
+	}
+}
+
 func TestRateLetsAWorkerWaitForItsWholeBatch(t *testing.T) {
 	withPacedQueue(t, settings.KindStandard, "25/s", func(p *pacedQueue) {
 		p.fill(300)
@@ -213,7 +230,7 @@ func TestRateGivesWholeBatchesBesideABusySubscriber(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			worker := p.work(o, 1117*time.Millisecond) // never polls at the instant of the subscriber's turn
 			if o.Wait == 0 { // a short poll cannot hold back the subscriber, so its batches need time to grow
-				time.Sleep(5 * time.Second)
+				time.Sleep(9 * time.Second)
 				p.batches(worker)
 			}
 			p.batches(subscriber)
