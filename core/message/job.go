@@ -38,7 +38,9 @@ func JobID(id ID, attributes []Attribute) string {
 // the index, which makes them much cheaper to store.
 func NewOrderedID() ID {
 	id := NewID()
-	binary.BigEndian.PutUint32(id[:], uint32(time.Now().UnixMilli()))
+	ticks := uint64(time.Now().UnixNano()) >> 8 // shorter than a send, and 48 bits of them last for two years
+	binary.BigEndian.PutUint32(id[:], uint32(ticks>>16))
+	binary.BigEndian.PutUint16(id[4:], uint16(ticks))
 	return id
 }
 
