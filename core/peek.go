@@ -100,8 +100,8 @@ const (
 	workPerPause = 512 << 10
 	searchPause  = time.Millisecond
 	// A message that lacks the wanted ID is only read, and counts as this fraction of its usual work. A search for an ID
-	// thus uses up to four fifths of a processor, but ends much sooner.
-	idScanDiscount = 16
+	// thus uses most of a processor, but ends much sooner.
+	idScanDiscount = 64
 )
 
 // search runs one step of a search in this shard's partition. It reads storage without the queue's lock, in batches:

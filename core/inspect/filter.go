@@ -93,7 +93,7 @@ type Matcher struct {
 	ids    map[message.ID]bool
 	jmsIDs map[string]bool
 	texts  [][]byte // Filter.Text in each encoding that a body may use
-	loose  looseText
+	loose  *looseText
 	// A selector that tests the delivery count is in lateSelector, and any other is in selector.
 	selector, lateSelector *selector.Selector
 	reason                 message.DeadLetterReason // that Filter.Cause names, if any
@@ -324,7 +324,7 @@ func selected(s *message.Stored, sel *selector.Selector, receives uint32) (bool,
 }
 
 // NeedsBody reports whether Body can return false.
-func (m *Matcher) NeedsBody() bool { return len(m.texts)+len(m.loose) > 0 }
+func (m *Matcher) NeedsBody() bool { return len(m.texts) > 0 || m.loose != nil }
 
 // Body tests the conditions on the body.
 func (m *Matcher) Body(body []byte) bool {
@@ -332,7 +332,7 @@ func (m *Matcher) Body(body []byte) bool {
 	if len(m.texts) > 0 && !slices.ContainsFunc(m.texts, inBody) {
 		return false
 	}
-	return len(m.loose) == 0 || m.loose.matches(body)
+	return m.loose == nil || m.loose.matches(body)
 }
 
 // State reports whether the filter admits a message in the given state. Ready also admits Paused, so that an operator

@@ -26,40 +26,68 @@ const (
 // quoteEscapes matches the backslashes that a text has if it was copied from a JSON string.
 var quoteEscapes = regexp.MustCompile(`\\+(["\\])`)
 
-// looseText is a compiled Filter.LooseText. It holds each form in which a body may contain the text, normalized.
-type looseText [][]byte
+// escapeCharacters are those that can follow the backslash of an escape, normalized.
+const escapeCharacters = `"/bfnrtu0123456789acde`
+
+// looseText is a compiled Filter.LooseText.
+type looseText struct {
+	forms looseForms // in which a body may contain the text
+	// tails has the end of each form that no round of decoding can destroy. It is nil if a form has none.
+	tails looseForms
+}
+
+// looseForms are normalized texts, any of which is a match.
+type looseForms [][]byte
 
 // compileLoose compiles a text that does not consist of white space.
-func compileLoose(text string) (forms looseText) {
+func compileLoose(text string) *looseText {
+	t := new(looseText)
 	text = strings.TrimSpace(text)
 	for _, spelling := range slices.Compact([]string{text, quoteEscapes.ReplaceAllString(text, "$1")}) {
 		for _, encoded := range encodings(spelling) {
 			normalized, _ := appendLoose(nil, encoded, math.MaxInt)
-			forms = append(forms, normalized)
+			t.forms = append(t.forms, normalized)
 		}
 	}
-	return forms
+	for _, form := range t.forms {
+		tail := bytes.TrimLeft(form[bytes.LastIndexByte(form, '\\')+1:], escapeCharacters+" ")
+		if len(tail) == 0 {
+			t.tails = nil
+			break
+		}
+		t.tails = append(t.tails, tail)
+	}
+	return t
 }
 
 // matches reports whether body contains the text, as it is or after any round of decoding its JSON escapes. Each round is
 // searched, because only the sender knows how many are right: C:\\new is a path after one, and has a line break after two.
-func (t looseText) matches(body []byte) bool {
+func (t *looseText) matches(body []byte) bool {
+	if bytes.IndexByte(body, '\\') < 0 {
+		return t.forms.occursIn(body)
+	}
+	// A search of the last round alone rules out most bodies.
+	return (t.tails == nil || t.tails.occursDecoded(body, false)) && t.forms.occursDecoded(body, true)
+}
+
+// occursDecoded is like occursIn for the last round of decoding the body, or for any round.
+func (t looseForms) occursDecoded(body []byte, anyRound bool) bool {
 	decoded := make([]byte, 0, smallBodyBytes)
-	for depth := 0; !t.occursIn(body); depth++ {
-		if depth == maxJSONDepth || bytes.IndexByte(body, '\\') < 0 {
-			return false
+	for depth := 0; depth < maxJSONDepth && bytes.IndexByte(body, '\\') >= 0; depth++ {
+		if anyRound && t.occursIn(body) {
+			return true
 		}
 		decoded = appendUnescaped(slices.Grow(decoded[:0], len(body)), body)
 		if len(decoded) == len(body) {
-			return false // no backslash began an escape
+			break // no backslash began an escape
 		}
 		body = decoded
 	}
-	return true
+	return t.occursIn(body)
 }
 
-// occursIn reports whether the normalized form of body contains the text.
-func (t looseText) occursIn(body []byte) bool {
+// occursIn reports whether the normalized form of body contains one of the forms.
+func (t looseForms) occursIn(body []byte) bool {
 	overlap := 0
 	for _, form := range t {
 		overlap = max(overlap, len(form))

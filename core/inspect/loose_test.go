@@ -3,6 +3,7 @@ package inspect
 import (
 	"bytes"
 	"encoding/json"
+	"math/rand/v2"
 	"os"
 	"regexp"
 	"slices"
@@ -162,6 +163,31 @@ func referenceMatch(text, body string) bool {
 		})
 	}
 	return false
+}
+
+// The texts are cut from the bodies, so they often begin or end within an escape.
+func TestLooseTextAgreesWithTheReference(t *testing.T) {
+	pieces := []string{`\`, `\\`, `\u005c`, `\u00f6`, `u00F6`, "n", "t", `"`, "/", " ", ":", "x", "Y", "ö", "a1"}
+	rng := rand.New(rand.NewPCG(1, 2))
+	for range 5000 {
+		var body string
+		for range 1 + rng.IntN(10) {
+			body += pieces[rng.IntN(len(pieces))]
+		}
+		source := []byte(body)
+		for range rng.IntN(3) {
+			source = appendUnescaped(nil, source)
+		}
+		runes := bytes.Runes(source)
+		start := rng.IntN(len(runes))
+		text := string(runes[start : start+1+rng.IntN(len(runes)-start)])
+		if strings.TrimSpace(text) == "" {
+			continue
+		}
+		if got, want := matchesLoosely(t, text, body), referenceMatch(text, body); got != want {
+			t.Fatalf("the text %q matches the body %q: %v, want %v", text, body, got, want)
+		}
+	}
 }
 
 func FuzzLooseText(f *testing.F) {
