@@ -229,7 +229,7 @@ func TestRateGivesWholeBatchesBesideABusySubscriber(t *testing.T) {
 			subscriber := p.work(p.subscriber(core.AttachOptions{}), 0)
 			time.Sleep(2 * time.Second)
 			worker := p.work(o, 1117*time.Millisecond) // never polls at the instant of the subscriber's turn
-			if o.Wait == 0 { // a short poll cannot hold back the subscriber, so its batches need time to grow
+			if o.Wait == 0 {                           // a short poll cannot hold back the subscriber, so its batches need time to grow
 				time.Sleep(9 * time.Second)
 				p.batches(worker)
 			}

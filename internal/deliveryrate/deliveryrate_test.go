@@ -39,6 +39,19 @@ func TestNormalize(t *testing.T) {
 	}
 }
 
+func TestPerSecond(t *testing.T) {
+	for typed, want := range map[string]int{"0": 0, "10": 10, "10/s": 10, "600/min": 10, "3600/h": 1} {
+		if got, err := PerSecond(typed); got != want || err != nil {
+			t.Errorf("PerSecond(%q) = %d, %v; want %d", typed, got, err, want)
+		}
+	}
+	for _, typed := range []string{"", "10/min", "1.5/s", "fast"} {
+		if got, err := PerSecond(typed); err == nil {
+			t.Errorf("PerSecond(%q) = %d, want an error", typed, got)
+		}
+	}
+}
+
 func FuzzNormalize(f *testing.F) {
 	f.Add("0.5/s")
 	f.Fuzz(func(t *testing.T, typed string) {

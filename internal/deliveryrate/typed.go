@@ -1,9 +1,11 @@
 package deliveryrate
 
 import (
+	"errors"
 	"fmt"
 	"math/big"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -32,4 +34,19 @@ func Normalize(rate string) (string, error) {
 	}
 	return "", fmt.Errorf("%.100q is not a rate: use a form such as 50/s, 10/min or 100/h, or unlimited; "+
 		"it must come to a whole number from 1 to %d per second, minute or hour", rate, maxCount)
+}
+
+// PerSecond parses a limit that is stored as messages per second. It accepts that number, or a rate that comes to one.
+func PerSecond(rate string) (int, error) {
+	if n, err := strconv.Atoi(rate); err == nil {
+		return n, nil
+	}
+	if stored, err := Normalize(rate); err == nil {
+		digits, unit, _ := strings.Cut(stored, "/")
+		count, _ := strconv.Atoi(digits)
+		if seconds := int(units[unit] / time.Second); count%seconds == 0 {
+			return count / seconds, nil
+		}
+	}
+	return 0, errors.New("it must come to a whole number of messages per second, as do 10, 10/s and 600/min")
 }

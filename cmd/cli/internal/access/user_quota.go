@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/deliveryrate"
 )
 
 func newQuotaCommand(std command.Streams, c *command.Client) *cobra.Command {
@@ -81,7 +82,10 @@ func newQuotaSetCommand(std command.Streams, c *command.Client) *cobra.Command {
 	add("queues", "queues", "the queues that the user has created", count)
 	add("subscriptions", "subscriptions", "subscriptions, including offline ones", count)
 	add("retained-size", "retained_size", "the size of retained messages, such as 64MiB", configs.ParseSize)
-	add("publish-rate", "publish_rate", "messages per second", count)
+	add("publish-rate", "publish_rate", "messages per second", func(text string) (int64, error) {
+		n, err := deliveryrate.PerSecond(text)
+		return int64(n), err
+	})
 	add("fanout", "fanout", "the work that the user's subscriptions add to a publish", count)
 	cmd.MarkFlagsOneRequired("connections", "queues", "subscriptions", "retained-size", "publish-rate", "fanout")
 	command.AddDiscardFlag(cmd)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/deliveryrate"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -37,7 +38,10 @@ type taskStarter struct {
 // addTaskStarter adds the flags that those commands share.
 func addTaskStarter(cmd *cobra.Command, std command.Streams, c *command.Client) *taskStarter {
 	m := &taskStarter{c: c, out: command.AddOutput(cmd, std.Out, "table"), std: std, filter: addFilter(cmd)}
-	cmd.Flags().IntVar(&m.req.Rate, "rate", 0, "messages per second, up to 500; 0: no limit")
+	cmd.Flags().Func("rate", "`N` messages per second, up to 500; 0: no limit", func(text string) (err error) {
+		m.req.Rate, err = deliveryrate.PerSecond(text)
+		return err
+	})
 	cmd.Flags().Int64Var(&m.req.Count, "count", 0, "take at most this many messages")
 	cmd.Flags().BoolVar(&m.req.DryRun, "dry-run", false, "only count the messages")
 	cmd.Flags().BoolVar(&m.wait, "wait", false,
