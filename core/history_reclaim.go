@@ -7,8 +7,8 @@ import "time"
 // the histories owe to live messages, and reclaims it before it is needed.
 
 const (
-	// A reclaim starts when the histories owe one of this many parts of the free space. Producers wait for it only if they
-	// owe more than is free.
+	// A reclaim starts when the histories owe more than 1/reclaimParts of the free space. Producers wait for it only if the
+	// histories owe more than is free.
 	reclaimParts = 4
 	// minReclaimBytes keeps a store that is full of live messages from being compacted after every few entries.
 	minReclaimBytes = 1 << 20

@@ -45,7 +45,7 @@ const (
 type Schedule struct {
 	Name         string // chosen by an operator, or a job ID
 	Queue, Topic string
-	Cron         string // five fields, which may follow CRON_TZ=ZONE if Zone is empty
+	Cron         string // five fields or a shorthand, which may follow CRON_TZ=ZONE if Zone is empty
 	Zone         string // an IANA name; the default is UTC
 	Dialect      string // of Cron: DialectCrontab, DialectActiveMQ, or empty for the rules of v0.2.0
 	// Period is the time between runs. The first run is due after the message's Delay.

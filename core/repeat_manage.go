@@ -25,7 +25,7 @@ func CheckSchedule(s Schedule) error {
 }
 
 // PutSchedule creates or replaces an operator's schedule, and waits until that is durable. It needs a Broker principal. See
-// [Tx.AddSchedule] for the other errors. A replacement with the same cron expression and zone keeps a run that is due.
+// [Tx.AddSchedule] for the other errors. A replacement with the same cron expression, zone and dialect keeps a run that is due.
 func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (created bool, err error) {
 	if !c.principal.Broker {
 		denied := &denial{user: c.principal.Name, kind: "schedule", verb: access.Manage, resource: s.Name}

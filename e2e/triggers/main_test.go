@@ -1,5 +1,5 @@
 // Package triggers tests triggers in broker processes: with AWS's Lambda emulator, through failovers and worker outages,
-// and as operators see them. The script .ci/lambda installs the emulator and the handlers' libraries.
+// under a delivery rate, and as operators see them. The script .ci/lambda installs the emulator and the handlers' libraries.
 package triggers
 
 import (

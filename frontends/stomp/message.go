@@ -212,8 +212,8 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 }
 
 // isInstruction reports whether a stored attribute would instruct the broker if a consumer forwarded it as a header.
-// A SEND stores its delay, version 0.2.0 stored its other instructions too, and other protocols
-// treat x-delay as an ordinary property.
+// Such attributes have three sources: a SEND stores the scheduler's delay headers, version 0.2.0 stored every instruction,
+// and other protocols treat x-delay as an ordinary property.
 func isInstruction(m *core.Stored, a *core.Attribute) bool {
 	switch {
 	case a.Name == "x-delay":
