@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// Each line must either be refused with the character's number, or mean what it appears to mean.
+// Each line must either be refused with the character's number, or have its visible meaning.
 func TestInvisibleCharactersCannotVoidARule(t *testing.T) {
 	characters := []rune("\t\v\f\r\x1b\x7f\u0085\u034f\u115f\u2800\u3164\ufe0f\uffa0\U000e0100")
 	for r := rune(unicode.MaxASCII); r <= unicode.MaxRune; r++ {

@@ -22,7 +22,7 @@ func durableRows() (durable []row) {
 	return durable
 }
 
-// TestLimitAloneDropsNothing gives a subscription limits that do not say what happens when it is full.
+// TestLimitAloneDropsNothing gives a subscription limits without an overflow setting.
 func TestLimitAloneDropsNothing(t *testing.T) {
 	for _, r := range durableRows() {
 		t.Run(r.name, func(t *testing.T) {

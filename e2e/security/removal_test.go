@@ -25,7 +25,7 @@ const (
 	attributed     running = 1 << iota // a client's work that 'broker user rm' stops
 	deletedByRm                        // a client's work that it deletes
 	task                               // a client's work that never resumes
-	ofName                             // a client's work that continues for whoever has the name
+	ofName                             // a client's work that continues for any user with that name
 	operatorHook                       // the webhooks of an operator
 	operatorsOther                     // an operator's work that stays inside the broker, and therefore never stops
 
@@ -154,7 +154,7 @@ func (s *site) subscribeAs(login, topic string) {
 	must(s.t, errorOf(s.sns(control).Call("ConfirmSubscription", "TopicArn", harness.TopicARN+topic, "Token", token)))
 }
 
-// accessFile says what a configuration file has for the subject. The zero value has nothing.
+// accessFile describes the subject's entries in a configuration file. The zero value has none.
 type accessFile struct {
 	password, secret string
 	role, token      bool
@@ -200,7 +200,7 @@ func (d *deployment) start() {
 	d.node = harness.StartNode(d.t, "--config", d.config, "--data", d.data, allowWebhooks)
 }
 
-// A step changes the deployment, and says what must run afterward.
+// A step changes the deployment, and lists the work that must run afterward.
 type step struct {
 	do   func(*deployment)
 	want running
@@ -210,7 +210,7 @@ func command(line string) func(*deployment) {
 	return func(d *deployment) { harness.CLI(d.t, d.node, strings.Fields(of(subject, line))...) }
 }
 
-// previewed makes an admin request, after checking that it announces what happens to the operator's webhook.
+// previewed makes an admin request, after checking that it announces its effect on the operator's webhook.
 func previewed(line, verb string) func(*deployment) {
 	return func(d *deployment) {
 		preview := d.do(subject, strings.Replace(line, "discard", "dry_run", 1))
@@ -275,7 +275,7 @@ var removals = []struct {
 	name      string
 	clustered bool
 	file      accessFile // at the start
-	requests  []string   // add what the file lacks
+	requests  []string   // add the entries that the file lacks
 	steps     []step
 }{
 	{

@@ -81,7 +81,7 @@ func newUserRemoveCommand(std command.Streams, c *command.Client) *cobra.Command
 func newUserAdoptCommand(std command.Streams, c *command.Client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "adopt NAME",
-		Short: "Give a user what former users with the same name have set up",
+		Short: "Give a user the subscriptions, rules and schedules of former users with that name",
 		Long: "When a removed name returns with another secret, the former user's subscriptions, webhooks, bindings,\n" +
 			"rules and schedules stay stopped. This restarts them with the permissions of the present user.\n" +
 			"'broker status' and 'broker schedule ls' show them under the user removed:NAME.",
