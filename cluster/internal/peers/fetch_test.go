@@ -411,6 +411,9 @@ func TestFetchValidatesResponses(t *testing.T) {
 	if _, err := w.conns[0].Subscribe("lease.peer.test.node.n9", l.respond); err != nil {
 		t.Fatal(err)
 	}
+	if err := w.conns[0].Flush(); err != nil { // the first request uses another connection
+		t.Fatal(err)
+	}
 	checkpoint := func(files, bytes int) string {
 		return fmt.Sprintf(`{"id":"ABC","at":{"generation":1,"seq":5,"hash":"%s"},"files":%d,"bytes":%d}`, strings.Repeat("0", 32), files, bytes)
 	}
