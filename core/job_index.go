@@ -260,6 +260,34 @@ func (x *jobIndex) write(ctx context.Context, edits []change.Edit) error {
 	return done.Await(ctx)
 }
 
+// renameSenders changes the senders of the jobs in ordinary queues, which only their records name. It calls renamed with the
+// former sender of each.
+func (x *jobIndex) renameSenders(ctx context.Context, newNames map[string]string, renamed func(string)) error {
+	if len(newNames) == 0 {
+		return nil
+	}
+	if err := x.engine.readBarrier(ctx); err != nil {
+		return err
+	}
+	var puts []change.Edit
+	err := x.walk(ctx, delayedRecordPrefix, func(j *jobEntry) error {
+		if name, ok := newNames[j.user]; ok && !isScheduleQueue(j.holder) {
+			renamed(j.user)
+			j.user = name
+			puts = append(puts, j.put())
+		}
+		if len(puts) < sweepBatch {
+			return nil
+		}
+		defer func() { puts = puts[:0] }()
+		return x.write(ctx, puts)
+	})
+	if err != nil {
+		return err
+	}
+	return x.write(ctx, puts)
+}
+
 // sweep deletes unused records until the engine stops.
 func (x *jobIndex) sweep() {
 	e := x.engine

@@ -133,6 +133,33 @@ func TestJobsOfOtherUsersNeedPermissions(t *testing.T) {
 	})
 }
 
+func TestReusedNameDoesNotOwnTheJobsOfItsFormerUser(t *testing.T) {
+	for name, retire := range map[string]func(*testing.T, *core.Engine) error{
+		"removed": func(t *testing.T, e *core.Engine) error { return e.RetireUser(t.Context(), "bob") },
+		"reused": func(t *testing.T, e *core.Engine) error {
+			_, err := e.RetireNames(t.Context(), []string{"bob"})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withJobs(t, func(t *testing.T, n *aclNode) {
+				n.ok(n.send("ann", "a-q", delayedJob("x", time.Minute)))
+				n.ok(n.send("bob", "a-q", delayedJob("y", time.Hour)))
+				n.ok(retire(t, n.engine))
+				n.ok(n.as("ann").RemoveJobs(t.Context(), core.AllJobs()))
+				n.ok(n.as("bob").RemoveJobs(t.Context(), core.AllJobs()))
+				n.listsJobs("ann", "y")
+
+				if found, err := n.engine.Adopt(t.Context(), "bob"); !found || err != nil {
+					t.Errorf("Adopt returned %t, %v; want it to find the job", found, err)
+				}
+				n.ok(n.as("bob").RemoveJobs(t.Context(), core.AllJobs()))
+				n.listsJobs("ann", "")
+			})
+		})
+	}
+}
+
 func TestOnlyJobsAreRemoved(t *testing.T) {
 	withJobs(t, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-slow", settings.QueueConfig{Delay: time.Hour}))

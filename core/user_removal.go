@@ -55,7 +55,8 @@ func (e *Engine) RetireUser(ctx context.Context, user string) error {
 		}
 		return u
 	})
-	return errors.Join(errs, err, e.actAs(access.User{Name: user}).RemoveSchedules(ctx))
+	errs = errors.Join(errs, err, e.retireJobs(ctx, []string{user}, func(string) {}))
+	return errors.Join(errs, e.actAs(access.User{Name: user}).RemoveSchedules(ctx))
 }
 
 // RetireNames is like RetireUser for listed users whose names now belong to others. Nobody has confirmed that, so it deletes
@@ -69,7 +70,17 @@ func (e *Engine) RetireNames(ctx context.Context, users []string) ([]string, err
 		found[u.Name] = true
 		return u.Retire()
 	})
+	err = errors.Join(err, e.retireJobs(ctx, users, func(user string) { found[user] = true }))
 	return slices.Sorted(maps.Keys(found)), err
+}
+
+// retireJobs keeps later users with these names from cancelling the delayed messages in queues as their own.
+func (e *Engine) retireJobs(ctx context.Context, users []string, renamed func(user string)) error {
+	names := map[string]string{}
+	for _, user := range users {
+		names[user] = access.User{Name: user}.Retire().Name
+	}
+	return e.jobs.renameSenders(ctx, names, renamed)
 }
 
 // Adopt gives a listed user what the retired users with that name have set up, and reports whether there was anything. It
@@ -83,6 +94,8 @@ func (e *Engine) Adopt(ctx context.Context, user string) (found bool, _ error) {
 		found = true
 		return adopter
 	})
+	names := map[string]string{adopter.Retire().Name: user}
+	err = errors.Join(err, e.jobs.renameSenders(ctx, names, func(string) { found = true }))
 	return found, err
 }
 
