@@ -15,6 +15,8 @@ import (
 const (
 	minPort = 10000
 	maxPort = 20000
+	// stompWSPort is the only default port in the range. A broker refuses it for any other listener.
+	stompWSPort = "15674"
 )
 
 // reservationHost is a second loopback address, used to reserve port numbers. A test's node listens on 127.0.0.1, and
@@ -29,6 +31,9 @@ func FreeAddresses(t testing.TB, n int) []string {
 	var found []string
 	for range 100 * n {
 		port := strconv.Itoa(minPort + rand.IntN(maxPort-minPort))
+		if port == stompWSPort {
+			continue
+		}
 		reserved, err := net.Listen("tcp", net.JoinHostPort(reservationHost, port))
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):
