@@ -70,7 +70,7 @@ func TestNewClusterUsesFormat8AtOnce(t *testing.T) {
 		verify(t, primary)
 	})
 	t.Run("one broker on PostgreSQL", func(t *testing.T) {
-		n := harness.StartNode(t, append(config, databaseFlag, postgres().start(t).URL())...)
+		n := harness.StartNode(t, append(config, "--data", t.TempDir(), databaseFlag, postgres().start(t).URL())...)
 		verify(t, &member{t: t, admin: n.Admin, process: n})
 	})
 }
