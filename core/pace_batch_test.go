@@ -338,3 +338,30 @@ func TestRateBoundsRandomConsumers(t *testing.T) {
 		})
 	}
 }
+
+// A round of the others' batches takes longer than such a poll waits.
+func TestRateServesBriefLongPollsBesideBusyBatches(t *testing.T) {
+	const seconds = 60
+	for _, c := range []struct{ perSecond, patient, brief int }{{5, 1, 1}, {10, 5, 1}, {10, 1, 5}} {
+		withPacedQueue(t, settings.KindStandard, fmt.Sprint(c.perSecond, "/s"), func(p *pacedQueue) {
+			p.fill(c.perSecond * (seconds + 3))
+			var workers []*pacedWorker
+			for i := range c.patient + c.brief {
+				o := longPolls()
+				if i >= c.patient {
+					o.Wait = time.Second
+				}
+				workers = append(workers, p.work(o, 103*time.Millisecond))
+				time.Sleep(7 * time.Millisecond)
+			}
+			time.Sleep(seconds * time.Second)
+			share := c.perSecond * seconds / len(workers)
+			for i, w := range workers {
+				if _, sum := p.batches(w); sum < share/2 {
+					p.t.Errorf("%+v: consumer %d got %d messages, want about %d", c, i, sum, share)
+				}
+			}
+			p.expectPeak(c.perSecond*11/10 + 1)
+		})
+	}
+}

@@ -1,6 +1,7 @@
 package router_test
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -43,5 +44,35 @@ func TestRateGivesARoutedPollThatTimesOutWhatIsAllowed(t *testing.T) {
 				s.t.Fatalf("poll %d got %d messages and the error %v", i, len(got), err)
 			}
 		}
+	})
+}
+
+func TestRateServesABriefRoutedPollBesideBusyBatches(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", settings.QueueConfig{DeliveryRate: "5/s", VisibilityTimeout: time.Hour})
+		s.send(0, "q", numbered("m", 200)...)
+		end := time.Now().Add(30 * time.Second)
+		var workers sync.WaitGroup
+		for shard, wait := range []time.Duration{20 * time.Second, time.Second} {
+			workers.Go(func() {
+				total := 0
+				for time.Now().Before(end) {
+					got, err := s.Client(shard).Receive(s.t.Context(), "q", core.ReceiveOptions{Max: 10, Wait: wait}, nil)
+					if err != nil {
+						s.t.Errorf("receive: %v", err)
+						return
+					}
+					total += len(got)
+					if len(got) > 0 {
+						time.Sleep(103 * time.Millisecond)
+					}
+				}
+				if total < 37 {
+					s.t.Errorf("polls of %v got %d messages, want about 75", wait, total)
+				}
+			})
+			time.Sleep(7 * time.Millisecond)
+		}
+		workers.Wait()
 	})
 }

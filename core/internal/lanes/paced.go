@@ -4,6 +4,10 @@ package lanes
 type pacedLines struct {
 	Singles waiterList // receives that get evenly spaced messages
 	Batches waiterList // receives that get their messages at once
+	// vacated holds Waiter.parkedAt of the receives that have left Batches before their turn, the latest last. A poll that
+	// times out usually returns at once, so each new receive takes such a place. Otherwise, a poll that waits for less than a
+	// round of batches would never get a turn.
+	vacated []uint64
 }
 
 // Len returns the number of receives in both lines.
@@ -60,8 +64,46 @@ func (dp *Dispatcher) AwaitRate(w *Waiter, s *Search, batch bool) {
 		dp.Waiters.ParkAgain(line, w)
 	default:
 		dp.Waiters.Park(line, w)
+		if batch {
+			dp.Waiters.Paced.fillVacancy(w)
+		}
 	}
 	dp.WakeSkipped()
+}
+
+// Leave takes w out of its list before it has been woken.
+func (wq *waitQueue) Leave(w *Waiter) {
+	if w.List == &wq.Paced.Batches {
+		wq.Paced.vacated = append(wq.Paced.vacated, w.parkedAt)
+	}
+	w.List.Remove(w)
+}
+
+// fillVacancy moves w, which is last in the line of batches, to the place that was vacated most recently.
+func (l *pacedLines) fillVacancy(w *Waiter) {
+	n := len(l.vacated)
+	if n == 0 {
+		return
+	}
+	w.parkedAt = l.vacated[n-1]
+	l.vacated = l.vacated[:n-1]
+	line := &l.Batches
+	next := line.First
+	for next != w && next.parkedAt < w.parkedAt {
+		next = next.Next
+	}
+	if next == w {
+		return
+	}
+	line.last = w.prev
+	line.last.Next = nil
+	w.prev, w.Next = next.prev, next
+	next.prev = w
+	if w.prev == nil {
+		line.First = w
+	} else {
+		w.prev.Next = w
+	}
 }
 
 // WakePaced gives w, which waits for the delivery rate, its turn.
