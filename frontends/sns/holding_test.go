@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/core"
@@ -32,6 +33,7 @@ func (b *broker) holdingQueues() []string {
 func (b *broker) reports(kind failures.Kind, text string) {
 	b.t.Helper()
 	time.Sleep(2 * failures.MinAge)
+	synctest.Wait() // a background pass can begin at the same instant
 	problems := b.client.Failures().Problems()
 	matches := func(p failures.Problem) bool { return p.Kind == kind && strings.Contains(p.String(), text) }
 	if !slices.ContainsFunc(problems, matches) {
@@ -43,6 +45,7 @@ func (b *broker) reports(kind failures.Kind, text string) {
 func (b *broker) settles() {
 	b.t.Helper()
 	time.Sleep(2 * sweepInterval)
+	synctest.Wait()
 	missingQueue := func(p failures.Problem) bool { return p.Kind == failures.Copy }
 	b.equal("problems", slices.DeleteFunc(b.client.Failures().Problems(), missingQueue), "[]")
 	b.equal("holding queues", b.holdingQueues(), "[]")
