@@ -297,6 +297,7 @@ func TestBackupFailsIfTheDiskFillsUp(t *testing.T) {
 		disk := newSmallDisk(t, vfs.NewMem(), 256<<20)
 		d := openForTest(t, Options{FS: disk})
 		err := d.Backup(t.Context(), "backup", func(_ change.Store, write func(change.Edit) error) error {
+			disk.losesFreed.Store(true) // Pebble may still be removing the copy's old WAL
 			disk.fill()
 			return write(change.Edit{Kind: change.EditPutRecord, Key: []byte("task"), Value: make([]byte, size)})
 		})

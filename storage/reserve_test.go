@@ -20,6 +20,8 @@ import (
 type smallDisk struct {
 	vfs.FS
 	total atomic.Int64
+	// losesFreed gives the space of each removed file to another process.
+	losesFreed atomic.Bool
 
 	mu    sync.Mutex
 	used  int64
@@ -124,7 +126,11 @@ func (s *smallDisk) Rename(oldname, newname string) error {
 func (s *smallDisk) Remove(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	used := s.used
 	s.forget(name)
+	if s.losesFreed.Load() {
+		s.used = used
+	}
 	return s.FS.Remove(name)
 }
 
