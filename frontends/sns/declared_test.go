@@ -3,6 +3,7 @@ package sns
 import (
 	"maps"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
@@ -59,7 +60,8 @@ func TestEndingWebhookIsDeletedOnceItsMessagesAreSent(t *testing.T) {
 		b.plugin.requestSweep()
 		return b.status("").Topics[0].SubscriptionCount == 0
 	})
-	b.equal("last message", received()[len(received())-1].Message, "m")
+	// A reload can interrupt the post of the confirmation, which is then repeated at the same time as the message.
+	b.equal("message arrived", slices.ContainsFunc(received(), func(p posted) bool { return p.Message == "m" }), true)
 }
 
 func TestAbsentAllowListKeepsTheMessagesOfWebhooks(t *testing.T) {
