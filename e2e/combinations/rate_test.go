@@ -89,9 +89,9 @@ func TestAllProtocolsShareTheDeliveryRate(t *testing.T) {
 		for i, d := range drivers() {
 			n := counts[i].Load()
 			total += n
-			low, high := int32(55), int32(72)
+			low, high := int32(55), int32(78) // the first subscriber after a batch can get up to six messages in its turn
 			if d.traits.polls {
-				high += 50 // batches may run a second ahead of the rate
+				high = 122 // batches may run a second ahead of the rate
 			}
 			if n < low || n > high {
 				t.Errorf("%s got %d messages in 6s, want %d to %d", d.name, n, low, high)
