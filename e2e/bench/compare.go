@@ -38,9 +38,10 @@ type comparison struct {
 // instance is a contender's running server and its temporary directory.
 type instance struct {
 	*servers.Server
-	dir  string
-	warm bool          // The JVM has had its first warmup.
-	disk slowdisk.Disk // Used if the contender has an fsyncDelay.
+	dir      *dataDir
+	diskDirs []string
+	warm     bool          // The JVM has had its first warmup.
+	disk     slowdisk.Disk // Used if the contender has an fsyncDelay.
 }
 
 // compareCommand returns the "compare" command. See reconnectCommand for the exitCode argument.
@@ -301,20 +302,22 @@ func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, 
 func (l loadCommand) runOn(ctx context.Context, server *instance) (*result, error) {
 	l.o.address = server.Addresses[l.o.Protocol]
 	l.o.pids = server.PIDs
+	l.o.diskDirs = server.diskDirs
 	res, err := runWorkload(ctx, l.o, l.driver)
 	return res, cmp.Or(err, res.Check.err())
 }
 
 // start starts a contender's server in a new temporary directory.
 func (c *comparison) start(ctx context.Context, k *contender, o *options) (err error) {
-	if o.data, err = os.MkdirTemp("", "broker-bench-"); err != nil {
+	dir, err := newDataDir(o)
+	if err != nil {
 		return err
 	}
 	start := k.start
 	if start == nil {
 		start = spawnBroker
 	}
-	server := &instance{dir: o.data}
+	server := &instance{dir: dir, diskDirs: o.diskDirs}
 	launch := func() (err error) {
 		server.Server, err = start(ctx, o)
 		return err
@@ -326,7 +329,7 @@ func (c *comparison) start(ctx context.Context, k *contender, o *options) (err e
 		err = launch()
 	}
 	if err != nil {
-		return errors.Join(err, os.RemoveAll(o.data))
+		return errors.Join(err, dir.remove())
 	}
 	c.running[k] = server
 	if k.start == nil {
@@ -347,5 +350,5 @@ func (c *comparison) stop(k *contender) (err error) {
 	} else {
 		server.Kill()
 	}
-	return errors.Join(err, os.RemoveAll(server.dir))
+	return errors.Join(err, server.dir.remove())
 }

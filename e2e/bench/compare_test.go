@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/internal/testing/blockdev"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -120,6 +121,27 @@ func TestFsyncDelayAppliesToEverySend(t *testing.T) {
 	res, output := bench(t, exitOK, "stomp --spawn --fsync-delay 20ms --producers 1 --consumers 0 --queues 1 --window 1 --count 5")
 	if res.Seconds < 5*0.020 {
 		t.Errorf("five sends took less than five fsync delays: %s", output)
+	}
+}
+
+func TestEverySendWaitsForTheSlowDisk(t *testing.T) {
+	tier.Integration(t)
+	requireDevices(t)
+	for _, setup := range []string{"--disk serial", "--disk cloud --cluster"} {
+		res, output := bench(t, exitOK, durableProducer("stomp")+" --spawn --disk-latency 5ms --count 20 "+setup)
+		if res.Seconds < 20*0.005 {
+			t.Errorf("%s: 20 sends took less than 20 writes: %s", setup, output)
+		}
+		if res.Cost.WriteAmplification < 1 {
+			t.Errorf("%s: the device counted fewer bytes than the bodies have: %s", setup, output)
+		}
+	}
+}
+
+func requireDevices(t *testing.T) {
+	t.Helper()
+	if err := blockdev.Available(); err != nil {
+		tier.Unavailable(t, "%v", err)
 	}
 }
 

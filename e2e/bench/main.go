@@ -23,6 +23,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/blockdev"
 )
 
 // Exit codes, the same as those of the broker command.
@@ -34,6 +35,7 @@ const (
 )
 
 func main() {
+	blockdev.Main()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // A second signal ends the process without cleanup.
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
@@ -108,11 +110,14 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 
 // benchmark prepares the server, runs the workload and cleans up.
 func benchmark(ctx context.Context, o *options, d driver) (res *result, err error) {
-	if o.data == "" && !o.Memory {
-		if o.data, err = os.MkdirTemp("", "broker-bench-"); err != nil {
+	if o.data != "" {
+		o.diskDirs = []string{o.data}
+	} else if !o.Memory && !o.external() {
+		var dir *dataDir
+		if dir, err = newDataDir(o); err != nil {
 			return nil, err
 		}
-		defer os.RemoveAll(o.data)
+		defer func() { err = errors.Join(err, dir.remove()) }()
 	}
 	if o.spawn {
 		var b *servers.Server

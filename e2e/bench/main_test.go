@@ -18,11 +18,13 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cmd/cli"
+	"github.com/leasemq/broker/internal/testing/blockdev"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestMain lets the test binary stand in for the broker binary.
 func TestMain(m *testing.M) {
+	blockdev.Main()
 	hasCommand := len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") // A broker command such as "serve", not a test flag.
 	if hasCommand || filepath.Base(os.Args[0]) == "broker" {
 		cli.Main(broker.Standard()...)

@@ -11,8 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/internal/testing/blockdev"
 	"github.com/leasemq/broker/internal/textfile"
 )
+
+// slowLatency is the time of a write that stands for network storage.
+const slowLatency = 2 * time.Millisecond
 
 // options holds the settings that all drivers share. The flag help describes them. Exported fields are
 // copied into the JSON result, so credentials must stay unexported.
@@ -47,6 +51,8 @@ type options struct {
 	Cluster      bool          `json:"cluster,omitempty"`
 	FsyncDelay   time.Duration `json:"fsync_delay_ns,omitempty"`
 
+	Disk blockdev.Config `json:"disk,omitzero"` // The slow device for the server's data, if it has a kind.
+
 	// If ordered is true, the benchmark checks that a consumer gets each producer's messages in the order sent.
 	ordered        bool
 	textBodies     bool // The protocol cannot carry arbitrary bytes.
@@ -65,6 +71,7 @@ type options struct {
 	brokerArgs []string
 	brokerEnv  []string
 	data       string
+	diskDirs   []string // A directory on each device that holds the server's data.
 
 	output, outFile        string
 	cpuProfile, memProfile string
@@ -92,11 +99,15 @@ func (o *options) addCommonFlags(cmd *cobra.Command) {
 	f.StringVar(&o.data, "data", "", "data `DIR` of the broker (default: a temporary directory)")
 	f.BoolVar(&o.Memory, "memory", false, "run the broker without a data directory")
 	f.StringVar(&o.Sync, "sync", "commit", "fsync policy of the broker: commit, interval or never")
+	f.StringVar((*string)(&o.Disk.Kind), "disk", "",
+		"keep the data on a slow block device of this `KIND`, one per node: cloud or serial (needs root)")
+	f.DurationVar(&o.Disk.Latency, "disk-latency", slowLatency, "time of each read and write, with --disk")
+	f.StringVar(&o.Disk.FileSystem, "disk-fs", "ext4", "file system, with --disk: ext4 or xfs")
 	f.StringVarP(&o.output, "output", "o", "table", "output `FORMAT`: table or json")
 	f.StringVar(&o.outFile, "out", "", "also write the result as JSON to `FILE`")
 	f.StringVar(&o.cpuProfile, "cpuprofile", "", "write a CPU profile of this process to `FILE`")
 	f.StringVar(&o.memProfile, "memprofile", "", "write an allocation profile of this process to `FILE`")
-	cmd.MarkFlagsMutuallyExclusive("data", "memory")
+	cmd.MarkFlagsMutuallyExclusive("data", "memory", "disk")
 	cmd.MarkFlagsMutuallyExclusive("count", "duration")
 	cmd.MarkFlagsMutuallyExclusive("count", "warmup")
 }
@@ -106,7 +117,7 @@ func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f := cmd.Flags()
 	f.StringVar(&o.address, "target", defaultTarget, "`ADDRESS` of a running server")
 	f.IntSliceVar(&o.pids, "pid", nil,
-		"process IDs of the target, whose CPU time, memory and disk writes are summed (Linux)")
+		"process IDs of the target, whose CPU time and memory are summed (Linux)")
 	f.BoolVar(&o.TLS, "tls", false, "connect to the target with TLS")
 	f.StringVar(&o.caFile, "tls-ca", "", "trust the CA certificates in this PEM `FILE`; implies --tls")
 	f.BoolVar(&o.spawn, "spawn", false, "start a broker for this run instead of using --target")
@@ -156,9 +167,10 @@ func (o *options) validate() error {
 		}
 	}
 	o.spawn = o.spawn || o.broker != ""
-	external := !o.spawn && o.Protocol != "core"
+	external := o.external()
 	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg",
-		"restricted", "secure", "cluster", "fsync-delay")
+		"restricted", "secure", "cluster", "fsync-delay", "disk")
+	reject(o.Disk.Kind == "", "requires --disk", "disk-latency", "disk-fs")
 	reject(o.Cluster, "cannot be used with --cluster", "memory", "sync",
 		"broker-arg", "restricted", "secure", "access-key")
 	reject(o.Secure, "cannot be used with --secure", "access-key", "secret-key",
@@ -196,6 +208,11 @@ func (o *options) validate() error {
 		"invalid --sync %q: use commit, interval or never", o.Sync)
 	require(o.output == "table" || o.output == "json", "invalid --output %q: use table or json", o.output)
 
+	if o.Disk.Kind == "" {
+		o.Disk = blockdev.Config{}
+	} else {
+		errs = append(errs, o.Disk.Validate())
+	}
 	if external {
 		_, _, err := net.SplitHostPort(o.address)
 		require(err == nil, "invalid --target %q: specify a host and a port", o.address)
@@ -217,6 +234,9 @@ func (o *options) validate() error {
 	}
 	return errors.Join(errs...)
 }
+
+// external reports whether the server was started by someone else.
+func (o *options) external() bool { return !o.spawn && o.Protocol != "core" }
 
 // destination returns the queue or topic name for the producer or consumer with the given index.
 func (o *options) destination(index int) string {

@@ -59,7 +59,7 @@ func (r *result) setInterval(from, to sample) {
 		ProcessCPU:  ratio(1e6*(to.self.cpuSeconds-from.self.cpuSeconds), float64(r.Messages)),
 		ServerCPU:   ratio(1e6*serverCPU, float64(r.Messages)),
 		ServerCores: ratio(serverCPU, r.Seconds),
-		WriteAmplification: ratio(float64(to.server.diskBytes-from.server.diskBytes),
+		WriteAmplification: ratio(float64(to.diskBytes-from.diskBytes),
 			float64(sent)*float64(r.Options.Size)),
 	}
 }
@@ -106,7 +106,7 @@ func (r *result) table() []byte {
 	}
 	row("Server CPU", r.Cost.ServerCPU, " µs per message")
 	row("Server load", 100*r.Cost.ServerCores, "% of one core")
-	row("Server disk writes", r.Cost.WriteAmplification, " bytes per body byte")
+	row("Disk writes", r.Cost.WriteAmplification, " bytes per body byte")
 	row("Server RSS before connecting", float64(r.Idle.RSSBefore)/(1<<20), " MiB")
 	row("Server RSS", float64(r.ServerMemory.RSS)/(1<<20), " MiB")
 	row("Server peak RSS", float64(r.ServerMemory.Peak)/(1<<20), " MiB")

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/leasemq/broker/internal/testing/blockdev"
 )
 
 // memory is the resident set size of a group of processes.
@@ -23,7 +25,6 @@ type memory struct {
 type usage struct {
 	memory
 	cpuSeconds float64 // User and system time, in steps of 10 ms.
-	diskBytes  int64   // Bytes written to storage devices.
 }
 
 // readUsage sums the usage of the given processes. It returns zero on systems other than Linux.
@@ -46,11 +47,21 @@ func readUsage(pids ...int) (usage, error) {
 		u.RSS += int64(status.VmRSS)
 		u.anonymous += int64(status.RssAnon)
 		u.Peak += int64(status.VmHWM)
-		if io, err := p.IO(); err == nil { // Skip disk I/O if it is unreadable, as for another user's process.
-			u.diskBytes += int64(io.WriteBytes)
-		}
 	}
 	return u, nil
+}
+
+// bytesWritten sums the writes to the devices that hold the directories, or returns zero if they are unknown. The counters
+// of a process are of no use: they count a whole folio of the page cache, up to megabytes, whenever a byte of it changes.
+func bytesWritten(dirs []string) (total int64) {
+	for _, dir := range dirs {
+		n, err := blockdev.BytesWritten(dir)
+		if err != nil {
+			return 0
+		}
+		total += n
+	}
+	return total
 }
 
 // threadCPU sums the CPU time of a process's live threads whose names contain the given text. Unlike readUsage, it
@@ -74,12 +85,13 @@ type sample struct {
 	at             time.Duration
 	acked, settled int64
 	self, server   usage
+	diskBytes      int64
 }
 
 func (r *runner) sample() (sample, error) {
 	self, selfErr := readUsage(os.Getpid())
 	server, serverErr := readUsage(r.o.pids...)
-	s := sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}
+	s := sample{r.now(), r.acked.Load(), r.settled.Load(), self, server, bytesWritten(r.o.diskDirs)}
 	err := errors.Join(selfErr, serverErr)
 	if r.o.onSample != nil && err == nil {
 		err = r.o.onSample()
