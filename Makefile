@@ -110,6 +110,12 @@ compare: build ## install other brokers, benchmark them and update the results i
 	$(GO) build -o bin/broker-bench ./e2e/bench
 	ulimit -n 16384 && ./bin/broker-bench compare --update $(ARGS)
 
+.PHONY: regression
+regression: build ## fail if a workload is over 5% slower than with the binary BASELINE (add flags with ARGS)
+	$(if $(BASELINE),,$(error set BASELINE to the broker binary of an earlier release))
+	$(GO) build -o bin/broker-bench ./e2e/bench
+	ulimit -n 16384 && ./bin/broker-bench compare --baseline '$(BASELINE)' $(ARGS)
+
 .PHONY: soak
 soak: deps docs ## run the long crash, fault and fuzz tests (over two hours; select with PARTS='core-model fuzz-core')
 	.ci/soak $(PARTS)

@@ -18,14 +18,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/slowdisk"
+	"github.com/leasemq/broker/internal/testing/blockdev"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 // comparison is the state of the "compare" command.
 type comparison struct {
 	broker, baseline, installed string
-	suite, pattern              string
+	suite, pattern, args        string
+	minRatio                    float64
 	runs                        int
 	runsGiven, suiteGiven       bool
 	duration, jvmWarmup         time.Duration
@@ -40,8 +41,7 @@ type instance struct {
 	*servers.Server
 	dir      *dataDir
 	diskDirs []string
-	warm     bool          // The JVM has had its first warmup.
-	disk     slowdisk.Disk // Used if the contender has an fsyncDelay.
+	warm     bool // The JVM has had its first warmup.
 }
 
 // compareCommand returns the "compare" command. See reconnectCommand for the exitCode argument.
@@ -68,11 +68,18 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 				return nil
 			}
 			*exitCode = exitError
+			if list, err = c.skipUnavailable(list, blockdev.Available()); err != nil {
+				return err
+			}
 			if c.installed, err = filepath.Abs(c.installed); err != nil {
 				return err
 			}
 			outcomes, err := c.run(ctx, list)
 			printOutcomes(cmd.OutOrStdout(), outcomes)
+			if c.baseline != "" {
+				printRatios(cmd.OutOrStdout(), outcomes)
+				err = errors.Join(err, checkRatios(outcomes, c.minRatio))
+			}
 			if c.update {
 				documented := slices.Concat(c.brokersSuite(), c.productionSuite())
 				err = errors.Join(err, updateDocumentation(".", documented, outcomes))
@@ -82,9 +89,13 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&c.suite, "suite", "brokers",
-		"brokers (other brokers) or production (slow disk, TLS, tail latency and cluster)")
+		"brokers (other brokers), production (slow disk, TLS, tail latency and cluster) "+
+			"or commits (concurrent durable sends)")
 	f.StringVar(&c.baseline, "baseline", "",
 		"compare with this LeaseMQ `BINARY`: on its own or, with --suite, as one more broker")
+	f.Float64Var(&c.minRatio, "min-ratio", 0.95,
+		"with --baseline, fail if a workload stays below this share of the baseline in up to three times --runs")
+	f.StringVar(&c.args, "args", "", "add these `FLAGS` to every workload, such as \"--disk serial --warmup 10s\"")
 	f.StringVar(&c.broker, "broker", "",
 		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
@@ -99,6 +110,7 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.BoolVar(&c.update, "update", false,
 		"replace the rows of the completed workloads in the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
+	cmd.MarkFlagsMutuallyExclusive("args", "update")
 	return cmd
 }
 
@@ -113,12 +125,18 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 		list = c.brokersSuite()
 	case c.suite == "production":
 		list = c.productionSuite()
+	case c.suite == "commits":
+		list = workloads(commitWorkloads, "", &contender{name: "current", binary: c.broker})
 	default:
-		return nil, fmt.Errorf("invalid --suite %q: use brokers or production", c.suite)
+		return nil, fmt.Errorf("invalid --suite %q: use brokers, production or commits", c.suite)
 	}
 	if c.baseline != "" && c.suiteGiven {
 		addBaseline(list, c.baseline)
 	}
+	if c.baseline != "" {
+		addTailLatency(list)
+	}
+	addArgs(list, c.args)
 	if _, err := os.Stat(performancePage); c.update && err != nil {
 		return nil, fmt.Errorf("--update must run in the root of the repository: %w", err)
 	}
@@ -130,6 +148,30 @@ func (c *comparison) selectWorkloads() (list []workload, err error) {
 		return nil, fmt.Errorf("no workload matches %q: print the names with --list", c.pattern)
 	}
 	return list, nil
+}
+
+// skipUnavailable checks the workloads' flags. If there is a reason why slow devices are unavailable, it leaves out the
+// workloads that need one.
+func (c *comparison) skipUnavailable(list []workload, reason error) (rest []workload, err error) {
+	for _, w := range list {
+		needsDevice := false
+		for _, k := range w.contenders {
+			l, err := parseLoad(w.args, k, c.duration)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", w.name, err)
+			}
+			needsDevice = needsDevice || l.o.Disk.Kind != ""
+		}
+		if needsDevice && reason != nil {
+			fmt.Fprintf(c.progress, "%s skipped: %v\n", w.name, reason)
+			continue
+		}
+		rest = append(rest, w)
+	}
+	if len(rest) == 0 {
+		return nil, reason
+	}
+	return rest, nil
 }
 
 // run measures the workloads. A contender that fails is marked in the outcome, and the error is returned at the end.
@@ -177,7 +219,8 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 	if w.slow && !c.runsGiven {
 		out.Runs = 1
 	}
-	for round := range out.Runs {
+	series := out.Runs
+	for round := 0; round < out.Runs; round++ {
 		for i := range w.contenders {
 			i = (i + round) % len(w.contenders)
 			k := w.contenders[i]
@@ -192,6 +235,7 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			}
 			e.Version = cmp.Or(e.Version, m.version)
 			e.Warmup = cmp.Or(e.Warmup, m.warmup)
+			e.Early = e.Early || m.early
 			if err != nil {
 				err = fmt.Errorf("%s, %s, run %d failed: %w", w.name, k.name, round+1, err)
 				e.Failed = true
@@ -207,6 +251,10 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			fmt.Fprintf(c.progress, "%s, %s, run %d (%.1f s): %s: %s\n",
 				w.name, k.name, round+1, time.Since(start).Seconds(), w.metrics[0], formatNumber(values[w.metrics[0]]))
 			wait.For(ctx.Done(), w.rest)
+		}
+		mayRepeat := c.baseline != "" && round == out.Runs-1 && out.Runs < maxSeries*series
+		if mayRepeat && out.below(c.minRatio) {
+			out.Runs += series
 		}
 	}
 	return out, failures
@@ -228,14 +276,18 @@ func (c *comparison) runOnce(
 	}
 	server := c.running[k]
 	m.version = server.Version
-	if firstRound && k.fsyncDelay > 0 && !k.skipsFsync {
-		if err := server.checkWaitsForFsync(ctx, main.o.Protocol, k); err != nil {
-			return m, err
-		}
-	}
 	if firstRound && k.jit && c.jvmWarmup > 0 {
 		if m.warmup, err = c.warmUp(ctx, w, k); err != nil {
 			return m, err
+		}
+	}
+	mustWait := main.o.Disk.Kind != "" && !w.transient && !k.skipsFsync
+	if firstRound && mustWait {
+		if m.early, err = server.confirmsEarly(ctx, w, k, main.o); err != nil {
+			return m, err
+		}
+		if m.early && k.start == nil {
+			return m, errors.New("the broker does not wait for the disk")
 		}
 	}
 	if w.before != "" {
@@ -249,8 +301,13 @@ func (c *comparison) runOnce(
 	}
 	runtime.GC() // Free the previous run's buffers now, not during the measurement.
 	m.result, err = main.runOn(ctx, server)
-	err = errors.Join(err, group.Wait())
-	return m, err
+	if err := errors.Join(err, group.Wait()); err != nil {
+		return m, err
+	}
+	if mustWait && m.confirmedWithin(main.o.Disk.Latency) {
+		m.early = true
+	}
+	return m, nil
 }
 
 // run runs a command line, with the contender's flags, against the server.
@@ -262,21 +319,24 @@ func (s *instance) run(ctx context.Context, line string, k *contender, duration 
 	return l.runOn(ctx, s)
 }
 
-// checkWaitsForFsync verifies that a long fsync delay slows down the server's acknowledgements. That is not the case if the
-// server acknowledges first, or syncs in a way that cannot be delayed, such as O_DSYNC.
-func (s *instance) checkWaitsForFsync(ctx context.Context, protocol string, k *contender) error {
-	const delay = 50 * time.Millisecond
-	s.disk.SetDelay(delay)
-	defer s.disk.SetDelay(k.fsyncDelay)
-	res, err := s.run(ctx, durableProducer(protocol)+" --count 7", k, time.Second)
-	if err != nil {
-		return err
+// confirmsEarly reports whether the server acknowledges a message sooner than its device can write. It raises the latency
+// meanwhile, so that a server that is merely slow does not seem to wait.
+func (s *instance) confirmsEarly(ctx context.Context, w *workload, k *contender, o *options) (bool, error) {
+	const latency = 25 * time.Millisecond
+	// Another broker gets the workload itself, because ActiveMQ confirms early only if a consumer overtakes the disk.
+	// LeaseMQ also runs workloads that would take minutes to set up at this latency.
+	line := w.args + " --count 128"
+	if k.start == nil {
+		line = durableProducer(o.Protocol) + " --count 7"
 	}
-	// The margin allows for the rounding of percentiles.
-	if ms := (measurement{result: res}).values()[metricSendP50]; ms < 0.9*float64(delay.Milliseconds()) {
-		return fmt.Errorf("the broker does not wait for fsync: a send took %.1f ms with a delay of %v", ms, delay)
+	if err := s.dir.setLatency(latency); err != nil {
+		return false, err
 	}
-	return nil
+	res, err := s.run(ctx, line, k, time.Second)
+	if err := errors.Join(err, s.dir.setLatency(o.Disk.Latency)); err != nil {
+		return false, err
+	}
+	return res.confirmedWithin(latency), nil
 }
 
 // parseLoad parses a workload's command line, to which it adds the contender's flags and the duration.
@@ -309,7 +369,7 @@ func (l loadCommand) runOn(ctx context.Context, server *instance) (*result, erro
 
 // start starts a contender's server in a new temporary directory.
 func (c *comparison) start(ctx context.Context, k *contender, o *options) (err error) {
-	dir, err := newDataDir(o)
+	dir, err := newDataDir(o, k.nodes...)
 	if err != nil {
 		return err
 	}
@@ -318,17 +378,7 @@ func (c *comparison) start(ctx context.Context, k *contender, o *options) (err e
 		start = spawnBroker
 	}
 	server := &instance{dir: dir, diskDirs: o.diskDirs}
-	launch := func() (err error) {
-		server.Server, err = start(ctx, o)
-		return err
-	}
-	if k.fsyncDelay > 0 {
-		server.disk.SetDelay(k.fsyncDelay)
-		err = server.disk.Run(launch)
-	} else {
-		err = launch()
-	}
-	if err != nil {
+	if server.Server, err = start(ctx, o); err != nil {
 		return errors.Join(err, dir.remove())
 	}
 	c.running[k] = server

@@ -3,9 +3,9 @@ package main
 import (
 	"bytes"
 	"encoding/xml"
+	"errors"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -33,12 +33,12 @@ func TestEveryWorkloadHasValidArguments(t *testing.T) {
 
 func TestCompareAlternatesBetweenBinaries(t *testing.T) {
 	var out bytes.Buffer
-	args := []string{"compare", "--broker", testBroker, "--baseline", testBroker, "--workloads", "stomp", "--runs", "2", "--duration", "50ms"}
+	args := []string{"compare", "--broker", testBroker, "--baseline", testBroker, "--workloads", "stomp", "--runs", "2", "--duration", "50ms", "--min-ratio", "0"}
 	if code := run(t.Context(), args, &out, &out); code != exitOK {
 		t.Fatalf("exit code %d: %s", code, &out)
 	}
 	rest := out.String()
-	for _, want := range []string{"current, run 1", "baseline, run 1", "baseline, run 2", "current, run 2", "A/B", "Messages/s"} {
+	for _, want := range []string{"current, run 1", "baseline, run 1", "baseline, run 2", "current, run 2", "A/B", "Messages/s", "Geometric mean"} {
 		var found bool
 		if _, rest, found = strings.Cut(rest, want); !found {
 			t.Fatalf("%q is missing or out of order:\n%s", want, &out)
@@ -55,7 +55,7 @@ func TestBaselineJoinsASuite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if k := list[0].contenders; len(k) != 3 || k[0].binary != "" || k[2].binary != "old" || k[2].fsyncDelay != slowFsync {
+	if k := list[0].contenders; len(k) != 3 || k[0].binary != "" || k[2].binary != "old" || !strings.Contains(k[2].args, "--disk cloud") {
 		t.Errorf("got %d contenders ending with %+v, want the baseline on a slow disk as the third", len(k), k[len(k)-1])
 	}
 }
@@ -114,16 +114,6 @@ func TestDurabilityIsUnequalOnlyIfMessagesAreStored(t *testing.T) {
 }
 
 // A lower bound on latency holds however busy the machine is.
-func TestFsyncDelayAppliesToEverySend(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("requires seccomp")
-	}
-	res, output := bench(t, exitOK, "stomp --spawn --fsync-delay 20ms --producers 1 --consumers 0 --queues 1 --window 1 --count 5")
-	if res.Seconds < 5*0.020 {
-		t.Errorf("five sends took less than five fsync delays: %s", output)
-	}
-}
-
 func TestEverySendWaitsForTheSlowDisk(t *testing.T) {
 	tier.Integration(t)
 	requireDevices(t)
@@ -145,17 +135,65 @@ func requireDevices(t *testing.T) {
 	}
 }
 
-func TestSlowDiskRejectsABrokerThatDoesNotWaitForFsync(t *testing.T) {
+func TestSlowDiskFindsBrokersThatDoNotWait(t *testing.T) {
 	tier.Integration(t)
-	requireLinux(t)
+	requireDevices(t)
 	var out bytes.Buffer
 	c := &comparison{runs: 1, duration: time.Millisecond, progress: &out, running: map[*contender]*instance{}}
-	pair := onSlowDisk(&contender{binary: testBroker}, &contender{binary: testBroker, args: "--memory"})
-	outcomes, _ := c.run(t.Context(), workloads("slow-stomp-single", sectionBrokers, pair...))
-	if e := outcomes[0].Entries; e[0].Failed || !e[1].Failed {
-		t.Errorf("want only the broker without a disk to fail:\n%s", &out)
+	contenders := onSlowDisk(
+		&contender{binary: testBroker},
+		&contender{binary: testBroker, args: "--sync never"},
+		&contender{binary: testBroker, args: "--sync never", start: spawnBroker}) // Stands for another product.
+	outcomes, _ := c.run(t.Context(), workloads("slow-stomp-single", sectionBrokers, contenders...))
+	e := outcomes[0].Entries
+	if e[0].Failed || e[0].Early {
+		t.Errorf("the broker that syncs failed or is marked: %+v\n%s", e[0], &out)
 	}
-	wantText(t, out.String(), "does not wait for fsync")
+	if !e[1].Failed {
+		t.Errorf("LeaseMQ passed without syncing:\n%s", &out)
+	}
+	if e[2].Failed || !e[2].Early {
+		t.Errorf("the other product failed or is not marked: %+v\n%s", e[2], &out)
+	}
+	wantText(t, brokersTables(outcomes, true), "/s (confirms before the write)")
+}
+
+func TestWorkloadsOnSlowDisksAreSkippedWithoutRoot(t *testing.T) {
+	var out bytes.Buffer
+	c := &comparison{baseline: "old", pattern: "(slow-)?stomp", runs: 1, duration: time.Second, progress: &out}
+	list, err := c.selectWorkloads()
+	if err != nil {
+		t.Fatal(err)
+	}
+	noRoot := errors.New("needs root")
+	if rest, err := c.skipUnavailable(list, noRoot); err != nil || len(rest) != 1 || rest[0].name != "stomp" {
+		t.Errorf("got %d workloads and error %v, want only stomp", len(rest), err)
+	}
+	wantText(t, out.String(), "slow-stomp skipped: needs root")
+	addArgs(list, "--disk serial")
+	if _, err := c.skipUnavailable(list, noRoot); !errors.Is(err, noRoot) {
+		t.Errorf("got the error %v when no workload can run, want %v", err, noRoot)
+	}
+}
+
+func TestPairedRunFailsBelowTheMinimumRatio(t *testing.T) {
+	measured := func(name string, m metric, current, baseline float64) outcome {
+		return outcome{Name: name, Runs: 1, Metrics: []metric{m}, Entries: []entry{
+			{Samples: map[metric][]float64{m: {current}, metricSendP99: {3}}},
+			{Samples: map[metric][]float64{m: {baseline}, metricSendP99: {4}}},
+		}}
+	}
+	outcomes := []outcome{
+		measured("faster", metricRate, 400, 100), measured("level", metricRate, 95, 100),
+		measured("slower", metricRate, 94, 100), measured("larger", metricIdle, 2, 1),
+	}
+	var out bytes.Buffer
+	printRatios(&out, outcomes)
+	wantText(t, strings.Join(strings.Fields(out.String()), " "), "faster 1 4.000 0.750 -", "Geometric mean 1.156 0.750 -")
+	const want = "slower reaches 0.940 of the baseline, less than 0.95\nlarger reaches 0.500 of the baseline, less than 0.95"
+	if err := checkRatios(outcomes, 0.95); err == nil || err.Error() != want {
+		t.Errorf("got the error %q, want %q", err, want)
+	}
 }
 
 func TestWarmupNeedsALevelRateAndAnIdleCompiler(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/leasemq/broker/internal/testing/blockdev"
 )
@@ -53,6 +54,13 @@ func (d *dataDir) mount(dir string, config blockdev.Config) error {
 	}
 	d.devices = append(d.devices, device)
 	return nil
+}
+
+func (d *dataDir) setLatency(latency time.Duration) (err error) {
+	for _, device := range d.devices {
+		err = errors.Join(err, device.SetLatency(latency))
+	}
+	return err
 }
 
 // remove deletes the directory and its devices. The server must have stopped.

@@ -54,6 +54,7 @@ func (l *latencies) record(s step, worker int, d time.Duration) {
 type percentiles struct {
 	Step  string  `json:"step"`
 	Count int64   `json:"count"`
+	Min   float64 `json:"min_ms"`
 	P50   float64 `json:"p50_ms"`
 	P90   float64 `json:"p90_ms"`
 	P99   float64 `json:"p99_ms"`
@@ -76,7 +77,8 @@ func (l *latencies) summarize() []percentiles {
 		}
 		at := func(p float64) float64 { return float64(h.ValueAtPercentile(p)) / 1e3 }
 		if h.TotalCount() > 0 {
-			all = append(all, percentiles{name, h.TotalCount(), at(50), at(90), at(99), at(99.9), at(100)})
+			fastest := float64(h.Min()) / 1e3
+			all = append(all, percentiles{name, h.TotalCount(), fastest, at(50), at(90), at(99), at(99.9), at(100)})
 		}
 	}
 	return all

@@ -49,7 +49,6 @@ type options struct {
 	Restricted   bool          `json:"restricted,omitempty"`
 	Secure       bool          `json:"secure,omitempty"`
 	Cluster      bool          `json:"cluster,omitempty"`
-	FsyncDelay   time.Duration `json:"fsync_delay_ns,omitempty"`
 
 	Disk blockdev.Config `json:"disk,omitzero"` // The slow device for the server's data, if it has a kind.
 
@@ -128,7 +127,6 @@ func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f.BoolVar(&o.Secure, "secure", false,
 		"make the spawned broker require TLS and authentication, with generated credentials")
 	f.BoolVar(&o.Cluster, "cluster", false, "spawn two brokers and a witness, and connect to the primary")
-	f.DurationVar(&o.FsyncDelay, "fsync-delay", 0, "add this delay to every fsync of the spawned broker (Linux)")
 	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
 }
 
@@ -169,7 +167,7 @@ func (o *options) validate() error {
 	o.spawn = o.spawn || o.broker != ""
 	external := o.external()
 	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg",
-		"restricted", "secure", "cluster", "fsync-delay", "disk")
+		"restricted", "secure", "cluster", "disk")
 	reject(o.Disk.Kind == "", "requires --disk", "disk-latency", "disk-fs")
 	reject(o.Cluster, "cannot be used with --cluster", "memory", "sync",
 		"broker-arg", "restricted", "secure", "access-key")
@@ -198,7 +196,6 @@ func (o *options) validate() error {
 	require(o.Duration > 0 && o.drain > 0, "--duration and --drain must be positive")
 	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0,
 		"--rate, --count, --ahead and --idle must not be negative")
-	require(o.FsyncDelay >= 0, "--fsync-delay must not be negative")
 	canDrain := o.Count > 0 && o.Consumers > 0
 	require(!o.Backlog || canDrain, "--backlog requires --count and consumers")
 	require(o.Idle == 0 || o.spawn || len(o.pids) > 0, "--idle requires --spawn or --pid")

@@ -20,6 +20,7 @@ const (
 	metricRate        metric = "Messages/s"
 	metricCPU         metric = "CPU per message (µs)"
 	metricSendP50     metric = "Send p50 (ms)"
+	metricSendP99     metric = "Send p99 (ms)"
 	metricP50         metric = "End-to-end p50 (ms)"
 	metricP99         metric = "End-to-end p99 (ms)"
 	metricP999        metric = "End-to-end p99.9 (ms)"
@@ -37,6 +38,7 @@ type measurement struct {
 	before, beside *result // The results of the "before" and "beside" command lines, or nil.
 	version        string
 	warmup         *warmup // Nil unless a JVM was warmed up before this run.
+	early          bool    // The server confirmed a stored message sooner than its device can write.
 }
 
 // values returns every metric that the run measured.
@@ -49,6 +51,7 @@ func (m measurement) values() map[metric]float64 {
 		switch l.Step {
 		case "send":
 			v[metricSendP50] = l.P50
+			v[metricSendP99] = l.P99
 		case "end-to-end":
 			v[metricP50] = l.P50
 			v[metricP99] = l.P99
@@ -57,6 +60,7 @@ func (m measurement) values() map[metric]float64 {
 	}
 	if m.Options.unacknowledged {
 		delete(v, metricSendP50)
+		delete(v, metricSendP99)
 	}
 	if m.before != nil {
 		v[metricRSSBefore] = float64(m.before.ServerMemory.RSS) / 1e6
@@ -66,6 +70,14 @@ func (m measurement) values() map[metric]float64 {
 		v[metricBacklogRate] = m.beside.PerSecond * float64(m.beside.Options.Size) / 1e6
 	}
 	return v
+}
+
+// confirmedWithin reports whether any send was acknowledged in less than the given time.
+func (r *result) confirmedWithin(limit time.Duration) bool {
+	const rounding = 0.99 // The histogram rounds down.
+	return slices.ContainsFunc(r.Latency, func(l percentiles) bool {
+		return l.Step == "send" && l.Min < rounding*1e3*limit.Seconds()
+	})
 }
 
 // outcome holds all runs of one workload. It is also the schema of the saved results.
@@ -90,8 +102,17 @@ type entry struct {
 	Version    string               `json:"version"`
 	Durability string               `json:"durability,omitempty"`
 	Failed     bool                 `json:"failed,omitempty"` // A run failed, so there are no samples.
+	Early      bool                 `json:"early,omitempty"`  // See measurement.early.
 	Samples    map[metric][]float64 `json:"samples"`          // One value per run.
 	Warmup     *warmup              `json:"warmup,omitempty"`
+}
+
+// mark returns the suffix for a result that the server reached by confirming messages early.
+func (e entry) mark() string {
+	if e.Early {
+		return " (confirms before the write)"
+	}
+	return ""
 }
 
 func (e entry) median(m metric) float64 { return median(e.Samples[m]) }
@@ -174,7 +195,7 @@ func printOutcomes(out io.Writer, outcomes []outcome) {
 		for i, b := range others {
 			row := func(m metric, x, y float64) {
 				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-					o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
+					o.Name, m, a.Name+a.mark(), formatNumber(x), b.Name+b.mark(), formatNumber(y), formatNumber(x/y))
 			}
 			for _, m := range o.Metrics {
 				row(m, a.median(m), b.median(m))

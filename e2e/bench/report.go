@@ -138,9 +138,9 @@ func brokersTable(group durabilityGroup, full bool) string {
 			case m == metricIdle:
 				return formatNumber(e.median(m)) + " KiB"
 			case e.Warmup != nil && !e.Warmup.stable():
-				return formatNumber(e.median(m)) + "/s (still warming up)"
+				return formatNumber(e.median(m)) + "/s (still warming up)" + e.mark()
 			default:
-				return formatNumber(e.median(m)) + "/s"
+				return formatNumber(e.median(m)) + "/s" + e.mark()
 			}
 		}
 		lease := o.Entries[0]

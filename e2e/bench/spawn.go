@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 const freePort = "127.0.0.1:0"
@@ -89,13 +88,7 @@ func spawnOnPostgreSQL(ctx context.Context, o *options) (*servers.Server, error)
 func startBroker(ctx context.Context, o *options, args []string, portsFile string, ports any) (*servers.Server, error) {
 	cmd := exec.Command(brokerBinary(o), args...)
 	cmd.Env = append(os.Environ(), o.brokerEnv...)
-	start := cmd.Start
-	if o.FsyncDelay > 0 {
-		var disk slowdisk.Disk
-		disk.SetDelay(o.FsyncDelay)
-		start = func() error { return disk.Start(cmd) }
-	}
-	s, err := servers.Start(cmd, start)
+	s, err := servers.Start(cmd)
 	if err != nil {
 		return nil, fmt.Errorf("start broker (choose the binary with --broker): %w", err)
 	}

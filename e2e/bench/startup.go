@@ -122,7 +122,7 @@ func (b *startupBenchmark) startEntrypoint(dir string) (*servers.Server, error) 
 	}
 	cmd := exec.Command("bash", b.entrypoint)
 	cmd.Env = []string{"PATH=" + dir + ":" + os.Getenv("PATH"), "BROKER_DEV=true", "BROKER_LISTEN=" + devImageHost}
-	s, err := servers.Start(cmd, cmd.Start)
+	s, err := servers.Start(cmd)
 	if err != nil {
 		return nil, err
 	}

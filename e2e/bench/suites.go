@@ -48,21 +48,30 @@ type contender struct {
 	reuse bool
 	jit   bool // The server needs a long warmup after it starts.
 
-	fsyncDelay time.Duration // Added to each of the server's fsync calls.
+	nodes []string // The subdirectories of o.data for the nodes of another broker's cluster.
 }
 
-// slowFsync is the delay that stands for network storage.
-const slowFsync = 2 * time.Millisecond
-
-// onSlowDisk returns copies of the contenders whose fsync calls are delayed. The copies have their own servers, because
-// intercepting the calls has a cost even without a delay, and because Artemis tunes its journal for the disk.
+// onSlowDisk returns copies of the contenders that keep their data on a device like a cloud volume.
 func onSlowDisk(contenders ...*contender) (copies []*contender) {
 	for _, k := range contenders {
 		slow := *k
-		slow.fsyncDelay = slowFsync
+		slow.args += " --disk cloud"
 		copies = append(copies, &slow)
 	}
 	return copies
+}
+
+// addArgs adds flags to each contender, after its own.
+func addArgs(list []workload, args string) {
+	done := map[*contender]bool{} // Workloads share their contenders.
+	for _, w := range list {
+		for _, k := range w.contenders {
+			if !done[k] {
+				done[k] = true
+				k.args += " " + args
+			}
+		}
+	}
 }
 
 // addBaseline adds a contender to each workload: a copy of the first one that runs another LeaseMQ binary.
@@ -119,6 +128,9 @@ func prefixed(prefix, names string) string {
 // cleanSessionWorkloads measure the path of a message that is not stored, with one message in flight per publisher.
 const cleanSessionWorkloads = "mqtt-clean-single mqtt-clean-200 mqtt-clean-2000 mqtt-clean-fanout"
 
+// commitWorkloads have several clients that wait for the disk at once, so they show how well commits are shared.
+const commitWorkloads = "sqs-fifo sqs openwire-transactions openwire stomp-sync mqtt-qos1"
+
 // headlineWorkloads are the workloads that the README shows, whatever their results.
 const headlineWorkloads = "sqs stomp openwire " + // the basic workload of each queue protocol
 	"mqtt-clean-2000 mqtt-idle " + // many devices, active and idle
@@ -160,23 +172,33 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			title: "OpenWire, transactions of 10", args: "openwire --transaction 10 --window 1",
 		},
 		"openwire-selectors": {
-			title: "OpenWire, non-persistent topic with 50 selectors",
-			args:  "openwire --topics --selectors --producers 1 --consumers 50 --queues 1 --persistent=false",
+			title:     "OpenWire, non-persistent topic with 50 selectors",
+			args:      "openwire --topics --selectors --producers 1 --consumers 50 --queues 1 --persistent=false",
+			transient: true,
 		},
 		"openwire-topic": {
 			title: "OpenWire, non-persistent topic, one at a time", args: "openwire --topics" + nonPersistentJMS,
+			transient: true,
 		},
 		"openwire-nonpersistent": {
 			title: "OpenWire, non-persistent queue, one at a time", args: "openwire" + nonPersistentJMS,
+			transient: true,
 		},
 		"openwire-reply": {
 			title: "OpenWire, non-persistent request and reply", args: "openwire --reply" + nonPersistentJMS,
+			transient: true,
 		},
 
-		"amqp":               {title: "AMQP, 16 synchronous producers", args: "amqp --producers 16 --window 1"},
-		"amqp-pipelined":     {title: "AMQP, 4 producers with 100 in flight", args: "amqp"},
-		"amqp-nonpersistent": {title: "AMQP, non-persistent queue, one at a time", args: "amqp" + nonPersistentJMS},
-		"amqp-reply":         {title: "AMQP, non-persistent request and reply", args: "amqp --reply" + nonPersistentJMS},
+		"amqp":           {title: "AMQP, 16 synchronous producers", args: "amqp --producers 16 --window 1"},
+		"amqp-pipelined": {title: "AMQP, 4 producers with 100 in flight", args: "amqp"},
+		"amqp-nonpersistent": {
+			title: "AMQP, non-persistent queue, one at a time", args: "amqp" + nonPersistentJMS,
+			transient: true,
+		},
+		"amqp-reply": {
+			title: "AMQP, non-persistent request and reply", args: "amqp --reply" + nonPersistentJMS,
+			transient: true,
+		},
 
 		"mqtt-qos0": {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false", transient: true},
 		"mqtt-qos1": {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
@@ -301,7 +323,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		if section == sectionBrokers {
 			w.headline = slices.Contains(strings.Fields(headlineWorkloads), name)
 			if slow {
-				w.title += ", 2 ms per fsync"
+				w.title += ", 2 ms disk"
 			}
 			if cluster {
 				w.title = "Cluster, " + w.title
@@ -400,6 +422,7 @@ func (c *comparison) brokersSuite() []workload {
 	}
 	rabbitCluster := c.rabbitMQ("RabbitMQ cluster",
 		"Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
+	rabbitCluster.nodes = []string{"node0@localhost", "node1@localhost", "node2@localhost"}
 	leasePostgres := &contender{
 		name: "LeaseMQ on PostgreSQL", binary: c.broker, reuse: true, start: spawnOnPostgreSQL,
 		durability: "One broker: a commit of the database before each acknowledgement",
@@ -426,7 +449,7 @@ func (c *comparison) brokersSuite() []workload {
 		workloads(prefixed("slow-", nonPersistentWorkloads+" "+jmsBesideWorkloads), sectionBrokers,
 			onSlowDisk(lease, active6)...),
 		workloads("slow-stomp-sync slow-stomp slow-stomp-single", sectionBrokers,
-			onSlowDisk(lease, quorum, active, artemis)...),
+			onSlowDisk(lease, rabbit, quorum, active, artemis)...),
 		workloads("slow-mqtt-qos1 slow-mqtt-single", sectionBrokers, onSlowDisk(lease, natsSync)...),
 		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin mqtt-idle", sectionBrokers, lease, mosquitto, nats),
@@ -486,7 +509,9 @@ func (c *comparison) productionSuite() []workload {
 	standalone := lease("Standalone", "", "")
 	cluster := &contender{name: "Cluster", binary: c.broker, args: "--cluster", reuse: true}
 	list := workloads("sqs stomp mqtt-qos1", "conditions",
-		lease("Default", "", ""), lease("5 ms fsync", "--fsync-delay 5ms", ""),
+		lease("Default", "", ""),
+		lease("Cloud disk, 5 ms", "--disk cloud --disk-latency 5ms", ""),
+		lease("Serial disk, 5 ms", "--disk serial --disk-latency 5ms", ""),
 		lease("TLS and authentication", "--secure", ""))
 	list = append(list, workloads("quiet", "latency", lease("Alone", "", ""),
 		lease("Backlog at 50 MB/s", "", backlogSTOMP+" --rate 763"),

@@ -252,7 +252,7 @@ func startActiveMQ(t *testing.T, options string) map[string]string {
 	addrs := map[string]string{"openwire": free[0], "stomp": free[1], "mqtt": free[2], "amqp": free[3], "bridge": free[4]}
 	urls := fmt.Sprintf("tcp://%s stomp://%s mqtt://%s amqp://%s amqp://%s%s", free[0], free[1], free[2], free[3], free[4], options)
 	cmd := exec.Command("java", quickJVM, "-Dscheduler=true", "-cp", installed(t, "jars/activemq6/*"), "testdata/ActiveMQ.java", urls, t.TempDir())
-	server, err := servers.Start(cmd, cmd.Start)
+	server, err := servers.Start(cmd)
 	must(t, err)
 	t.Cleanup(server.Kill)
 	server.Addresses = addrs

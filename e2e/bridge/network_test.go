@@ -191,7 +191,7 @@ func TestRepliesReturnToActiveMQ(t *testing.T) {
 	address := clustertest.FreeAddresses(t, 1)[0]
 	// The transport "auto" serves both OpenWire and AMQP. Without the transformer, OpenWire clients get every reply as bytes.
 	cmd := exec.Command("java", quickJVM, "-cp", installed(t, "jars/activemq-amqp/*"), "testdata/ActiveMQ.java", "auto://"+address+"?wireFormat.amqp.transformer=jms", t.TempDir())
-	server, err := servers.Start(cmd, cmd.Start)
+	server, err := servers.Start(cmd)
 	must(t, err)
 	t.Cleanup(server.Kill)
 	server.Addresses["amqp"] = address

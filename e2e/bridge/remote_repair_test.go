@@ -54,7 +54,7 @@ func (h *hub) allowBridges(rules string) { h.write("acl", "topic readwrite #", "
 func (h *hub) start() {
 	cmd := exec.Command(servers.DebianMosquitto, "-c", "mosquitto.conf")
 	cmd.Dir = h.dir
-	server, err := servers.Start(cmd, cmd.Start)
+	server, err := servers.Start(cmd)
 	must(h.t, err)
 	h.server = server
 	server.Addresses["mqtt"] = h.addr

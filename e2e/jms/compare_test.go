@@ -97,7 +97,7 @@ func TestCompareOverAMQP(t *testing.T) {
 // startServer starts a broker and waits until it accepts connections at the address. The caller must kill it.
 func startServer(t *testing.T, cmd *exec.Cmd, address string) *servers.Server {
 	t.Helper()
-	s, err := servers.Start(cmd, cmd.Start)
+	s, err := servers.Start(cmd)
 	must(t, err)
 	must(t, s.Await(t.Context(), func() bool {
 		conn, err := net.Dial("tcp", address)

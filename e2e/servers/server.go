@@ -39,13 +39,13 @@ type Server struct {
 	killSignal os.Signal // What Kill sends.
 }
 
-// Start starts cmd by calling the start function, which is usually cmd.Start. The caller must call Stop or Kill.
-func Start(cmd *exec.Cmd, start func() error) (*Server, error) {
+// Start starts cmd. The caller must call Stop or Kill.
+func Start(cmd *exec.Cmd) (*Server, error) {
 	s := &Server{cmd: cmd, exited: make(chan struct{}), Addresses: map[string]string{}, killSignal: os.Kill}
 	cmd.Stdout = &s.log
 	cmd.Stderr = &s.log
 	cmd.WaitDelay = time.Second
-	if err := start(); err != nil {
+	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	s.PIDs = []int{cmd.Process.Pid}
@@ -135,7 +135,7 @@ func freePorts(n int) (ports []int, err error) {
 
 // startListening starts cmd and waits until it accepts connections on the given loopback port.
 func startListening(ctx context.Context, cmd *exec.Cmd, listener string, port int) (*Server, error) {
-	s, err := Start(cmd, cmd.Start)
+	s, err := Start(cmd)
 	if err != nil {
 		return nil, err
 	}

@@ -173,7 +173,7 @@ func startOtherBroker(t *testing.T, e endpoint, command []string) *otherBroker {
 
 func (b *otherBroker) start() {
 	cmd := exec.Command(b.command[0], b.command[1:]...)
-	server, err := servers.Start(cmd, cmd.Start)
+	server, err := servers.Start(cmd)
 	must(b.t, err)
 	b.t.Cleanup(server.Kill)
 	server.Addresses = b.addresses
