@@ -4,6 +4,7 @@ package core_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/core"
@@ -44,39 +45,54 @@ func searchRetained(b *testing.B, c *core.Client) {
 	}
 }
 
-// BenchmarkTopicSelectors publishes a message with six properties to memory queues with JMS selectors. One selects it.
+// BenchmarkTopicSelectors publishes a message with six properties to memory queues with JMS selectors. One selects it,
+// except in the form "all".
 func BenchmarkTopicSelectors(b *testing.B) {
-	for _, selectors := range []int{1, 50} {
-		b.Run(fmt.Sprint("selectors=", selectors), func(b *testing.B) {
-			c := openBench(b, storage.Options{Memory: true})
-			for i := range selectors {
-				sel, err := selector.ParseStrict(fmt.Sprintf("region = 'r%d' AND amount > 10", i))
-				benchOK(b, err)
-				queue := fmt.Sprint("q", i)
-				cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowDropOldest}
-				_, err = c.DeclareMemory(queue, cfg, c.NewOwner(), nil)
-				benchOK(b, err)
-				options := core.BindingOptions{Selector: sel.Text()}
-				benchOK(b, c.Bind(b.Context(), core.Binding{Filter: "orders", Queue: queue, Options: options}))
-			}
-			m := core.Message{Body: make([]byte, 200), Origin: core.OriginOpenWire}
-			for _, a := range [][3]string{
-				{"customer", "String", "c17"},
-				{"channel", "String", "web"},
-				{"currency", "String", "EUR"},
-				{"amount", "Number", "25"},
-				{"region", "String", "r0"},
-				{"status", "String", "new"},
-			} {
-				m.Attributes = append(m.Attributes, core.Attribute{Name: a[0], Type: a[1], Value: []byte(a[2])})
-			}
-			p := core.TopicPublish{Topic: "orders", Messages: []core.Message{m}}
-			b.ReportAllocs()
-			defer cputime.Measure(b)()
-			for b.Loop() {
-				benchOK(b, c.PublishTopicAsync(p, nil))
-			}
-		})
+	for _, form := range [][2]string{
+		{"equal", "region = 'r#' AND amount > 10"},
+		{"in", "status = 'new' AND region IN ('r#', 's#', 't#')"},
+		{"range", "amount >= #.0e2 AND amount < #.99e2"},
+		{"prefix", "region LIKE 'r#%'"},
+		{"or", "region = 'r#' OR customer LIKE '%-#'"},
+		{"all", "amount > 10 AND region <> 'x#'"},
+	} {
+		for _, selectors := range []int{1, 5, 50, 5000} {
+			b.Run(fmt.Sprint(form[0], "/selectors=", selectors), func(b *testing.B) {
+				publishToSelectors(b, form[1], selectors)
+			})
+		}
+	}
+}
+
+// publishToSelectors measures selectors of the given form, in which # stands for the number of the subscriber.
+func publishToSelectors(b *testing.B, form string, selectors int) {
+	c := openBench(b, storage.Options{Memory: true})
+	for i := range selectors {
+		sel, err := selector.ParseStrict(strings.ReplaceAll(form, "#", fmt.Sprint(i)))
+		benchOK(b, err)
+		queue := fmt.Sprint("q", i)
+		cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowDropOldest}
+		_, err = c.DeclareMemory(queue, cfg, c.NewOwner(), nil)
+		benchOK(b, err)
+		options := core.BindingOptions{Selector: sel.Text()}
+		benchOK(b, c.Bind(b.Context(), core.Binding{Filter: "orders", Queue: queue, Options: options}))
+	}
+	m := core.Message{Body: make([]byte, 200), Origin: core.OriginOpenWire}
+	for _, a := range [][3]string{
+		{"customer", "String", "c17"},
+		{"channel", "String", "web"},
+		{"currency", "String", "EUR"},
+		{"amount", "Number", "25"},
+		{"region", "String", "r0"},
+		{"status", "String", "new"},
+	} {
+		m.Attributes = append(m.Attributes, core.Attribute{Name: a[0], Type: a[1], Value: []byte(a[2])})
+	}
+	p := core.TopicPublish{Topic: "orders", Messages: []core.Message{m}}
+	b.ReportAllocs()
+	defer cputime.Measure(b)()
+	for b.Loop() {
+		benchOK(b, c.PublishTopicAsync(p, nil))
 	}
 }
 

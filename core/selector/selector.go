@@ -24,6 +24,8 @@ type Selector struct {
 	text        string
 	root        *node
 	cost, bytes int // see Cost and MemoryBytes
+	// requirements let a Screen reject most messages without evaluating root.
+	requirements []requirement
 	// topic is set only in a selector created by ByTopic. Match then calls it instead of evaluating the root
 	// expression.
 	topic func(string) bool
@@ -111,6 +113,7 @@ func Parse(text string) (*Selector, error) {
 	}
 	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
 	s.measure(root)
+	s.collectRequirements(root)
 	if s.cost > MaxCost {
 		return nil, fmt.Errorf("%w: too costly: it counts %d toward quotas.fanout, limit %d; "+
 			"use IN, or fewer LIKE conditions",

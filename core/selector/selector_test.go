@@ -268,3 +268,36 @@ func BenchmarkMatch(b *testing.B) {
 		})
 	}
 }
+
+func TestScreen(t *testing.T) {
+	values := map[string]selector.Value{"color": selector.String("red"), "size": selector.Int(7), "text": selector.String("7")}
+	get := func(name string) (selector.Value, bool) {
+		v, ok := values[name]
+		return v, ok
+	}
+	for text, want := range map[string]bool{
+		"color = 'red'":               false,
+		"color = 'blue'":              true,
+		"size = 7 AND color = 'blue'": true,
+		"color IN ('blue', 'green')":  true,
+		"color NOT IN ('blue')":       false,
+		"color LIKE 'b%'":             true,
+		"size IN (1, 2)":              true,
+		"size BETWEEN -5 AND 5":       true,
+		"size < -1":                   true,
+		"text > 8":                    true,
+		"text = 7.0":                  false,
+		"size = '7'":                  false,
+		"missing = 1":                 true,
+		"color = 'blue' OR size = 1":  false, // left to Match
+	} {
+		s, err := selector.Parse(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		screen := selector.Screen{Get: get}
+		if got := screen.Rejects(s); got != want {
+			t.Errorf("Rejects(%q) = %t, want %t", text, got, want)
+		}
+	}
+}
