@@ -323,9 +323,10 @@ func (s *instance) run(ctx context.Context, line string, k *contender, duration 
 // meanwhile, so that a server that is merely slow does not seem to wait.
 func (s *instance) confirmsEarly(ctx context.Context, w *workload, k *contender, o *options) (bool, error) {
 	const latency = 25 * time.Millisecond
-	// Another broker gets the workload itself, because ActiveMQ confirms early only if a consumer overtakes the disk.
+	// Another broker gets the workload's clients, because ActiveMQ confirms early only if a consumer overtakes the disk.
+	// With more in flight, queueing would hide an early confirmation, and nats-server would time out.
 	// LeaseMQ also runs workloads that would take minutes to set up at this latency.
-	line := w.args + " --count 128"
+	line := w.args + " --window 1 --count 128"
 	if k.start == nil {
 		line = durableProducer(o.Protocol) + " --count 7"
 	}
