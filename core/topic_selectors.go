@@ -46,7 +46,7 @@ func (f *fanout) screen(l *queueOpsList, bindings []*binding) ([]*binding, error
 	}
 	screens := make([]selector.Screen, len(f.msgs))
 	for i := range screens {
-		screens[i].Get = f.env(i).Value
+		screens[i] = f.env(i).Screen()
 	}
 	return withoutUnselected(bindings, func(b *binding) bool {
 		if b.users != nil && !b.currentAccess(f.engine).all {

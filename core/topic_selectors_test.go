@@ -105,7 +105,7 @@ func TestScreenRejectsNoMessageThatMatches(t *testing.T) {
 			m := r.message()
 			env := message.NewSelectorEnv()
 			requireOK(t, env.Load(message.AppendRecord(nil, &m, core.MessageID{}, m.CountedBytes(), 0, 0)))
-			screen := selector.Screen{Get: env.Value}
+			screen := env.Screen()
 			for _, sel := range selectors {
 				if screen.Rejects(sel) && selects(t, sel, &m) {
 					t.Fatalf("seed %d: the screen rejects %s, which matches %+v", seed, sel.Text(), m)

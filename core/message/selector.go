@@ -94,6 +94,9 @@ func (x *SelectorEnv) forgetLookups() {
 // negative, Match returns false without knowing the result.
 func (x *SelectorEnv) Match(sel *selector.Selector) bool { return sel.Match(x.get, &x.Steps) }
 
+// Screen returns a screen for the current message. Match reuses the results of its lookups.
+func (x *SelectorEnv) Screen() selector.Screen { return selector.Screen{Get: x.get} }
+
 // cachedValue is like Value, but does not search the attributes again for a name. It charges the same steps each time, so
 // that whether a selector finishes does not depend on the selectors before it.
 func (x *SelectorEnv) cachedValue(name string) (selector.Value, bool) {
