@@ -70,7 +70,8 @@ func (a *admission) exemptions() limits {
 
 // admissionFrom starts the admission of messages that move to q from another queue.
 func (q *queue) admissionFrom(other *queue, from source) admission {
-	return admission{from: from, samePayer: q.lanes.Usage.Payer == other.lanes.Usage.Payer}
+	e := q.engine
+	return admission{from: from, samePayer: e.payerOf(q.shared.Load()) == e.payerOf(other.shared.Load())}
 }
 
 // admitLocked checks that d fits in q together with the messages already in a, and if so adds d to a. The error wraps

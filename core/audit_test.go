@@ -49,6 +49,17 @@ func Trim(e *Engine) {
 	}
 }
 
+// Dormant reports whether a queue is loaded and dormant.
+func Dormant(e *Engine, name string) bool {
+	q := e.queues.get(name)
+	if q == nil {
+		return false
+	}
+	q.mu.lockAsIs()
+	defer q.mu.Unlock()
+	return q.isDormantLocked()
+}
+
 // LowerLoadedLimit makes the next queue that is loaded exceed the limit on loaded queues.
 func LowerLoadedLimit(e *Engine) {
 	e.queues.mu.Lock()

@@ -645,7 +645,7 @@ func (e *Engine) Reauthorize() {
 		return
 	}
 	for _, q := range e.queues.all() {
-		q.mu.Lock()
+		q.mu.lockAsIs()
 		// Wake the waiting receives, so that they check their permissions again. Skip queues that belong to a single
 		// session: there can be very many, and their messages are checked against the ACL on delivery anyway.
 		if q.memory == nil && !q.rec.Config.InOrder {

@@ -64,7 +64,9 @@ func (q *queue) holdsDiscardsLocked() bool {
 // updateDiscardHolds starts or ends the hold of each loaded queue.
 func (e *Engine) updateDiscardHolds() {
 	for _, q := range e.queues.all() {
-		q.mu.Lock()
+		if !q.lockIfActive() {
+			continue
+		}
 		if !q.lanes.Closed && q.lanes.DiscardsHeld != q.holdsDiscardsLocked() {
 			q.applyRecordLocked(q.rec)
 			if q.loaded {

@@ -132,31 +132,35 @@ const (
 
 // backlogWatch holds one queue's state for event.QueueFull, event.SlowConsumer and event.NoConsumer. These conditions
 // are checked only when a message arrives, so they need no timer. Engine.Explain uses the state too.
-// Times are in Unix milliseconds.
+// Times are in Unix milliseconds. The queue lock guards it.
 type backlogWatch struct {
+	ackedAt   int64 // when a consumer last deleted a message
+	startedAt int64 // time of the first delivery after ackedAt
+	// When a subscriber last got no lease, and a polling client no message, for lack of memory.
+	leaseRefusedAt, pollRefusedAt int64
+	starvedAt                     int64  // when a consumer without a selector last found no message
+	starvedUser                   string // of that consumer
+	demanded                      bool   // the queue is in queueTable.demanded
+	reportedAt                    int64  // when the queue was last reported as full or stalled
+}
+
+// receiveWatch is like backlogWatch for the state that a receive updates without the queue lock.
+type receiveWatch struct {
 	polledAt atomic.Int64                   // time of the last polling receive (one without an Owner)
 	poller   atomic.Pointer[inspect.Client] // who made that receive
 	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
 	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
 	unreadSince atomic.Int64
-	ackedAt     int64 // when a consumer last deleted a message; guarded by the queue lock
-	startedAt   int64 // time of the first delivery after ackedAt; guarded by the queue lock
-	// When a subscriber last got no lease, and a polling client no message, for lack of memory; guarded by the queue lock.
-	leaseRefusedAt, pollRefusedAt int64
-	starvedAt                     int64  // when a consumer without a selector last found no message. Guarded by the queue lock
-	starvedUser                   string // of that consumer. Guarded by the queue lock
-	demanded                      bool   // the queue is in queueTable.demanded. Guarded by the queue lock
-	reportedAt                    int64  // when the queue was last reported as full or stalled; guarded by the queue lock
 }
 
 // noteReceive records that a consumer is asking q for messages.
 func (s *eventSource) noteReceive(q *queue, o *ReceiveOptions) {
 	if s.backlogs {
-		q.backlog.unreadSince.Store(0)
+		q.receives.unreadSince.Store(0)
 	}
 	if o.Owner == nil {
-		q.backlog.poller.Store(o.client.receiver())
-		q.backlog.polledAt.Store(q.engine.Now())
+		q.receives.poller.Store(o.client.receiver())
+		q.receives.polledAt.Store(q.engine.Now())
 	}
 }
 
@@ -181,10 +185,10 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	}
 	w := &q.backlog
 	now := q.engine.Now()
-	since := w.unreadSince.Load()
+	since := q.receives.unreadSince.Load()
 	if since == 0 {
 		since = now
-		w.unreadSince.Store(now)
+		q.receives.unreadSince.Store(now)
 	}
 	if now-w.reportedAt < backlogReportMS {
 		return
@@ -249,7 +253,7 @@ func (r *recentTargets) add(t Target, now int64) bool {
 func (s *eventSource) checkConsumers(batch *commit.Batch, q *queue, rec []byte) {
 	e := q.engine
 	if s.unconsumed && !e.names.reservedQueue(q.name) &&
-		e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
+		e.Now()-q.receives.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
 		e.recordEvent(batch, &queueEvent{kind: event.NoConsumer, queue: q.name, rec: rec})
 	}
 }

@@ -118,8 +118,8 @@ func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
 		if q.lanes.FIFO() && delayed > 0 {
 			facts.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
-		facts.PolledAt = q.backlog.polledAt.Load()
-		facts.Poller = q.backlog.poller.Load()
+		facts.PolledAt = q.receives.polledAt.Load()
+		facts.Poller = q.receives.poller.Load()
 		facts.AckedAt = q.backlog.ackedAt
 		facts.RateLimitedAt = q.rateLimitedAtLocked()
 		progress := q.progressLocked(e.Now(), delayed)

@@ -94,7 +94,9 @@ func (e *Engine) Troubled(names []string, limit int) (found []inspect.Progress) 
 	var suspects []suspect
 	now := e.Now()
 	for _, q := range e.queues.all() {
-		q.mu.Lock()
+		if !q.lockIfActive() {
+			continue
+		}
 		if p := q.progressLocked(now, 0); p.Trouble() != inspect.NoTrouble {
 			suspects = append(suspects, suspect{q.name, p.Trouble(), p.Waiting - q.journal.State.Delayed})
 		}

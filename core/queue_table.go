@@ -212,12 +212,20 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 
 // withQueue calls f with the named queue loaded and locked.
 func (e *Engine) withQueue(name string, f func(q *queue) error) error {
+	return e.withSubscribedQueue(name, func(q *queue) error {
+		q.activateLocked()
+		return f(q)
+	})
+}
+
+// withSubscribedQueue is like withQueue, but leaves a memory queue dormant. It is for the steps of subscribing.
+func (e *Engine) withSubscribedQueue(name string, f func(q *queue) error) error {
 	q, err := e.acquire(name)
 	if err != nil {
 		return err
 	}
 	defer q.unref()
-	q.mu.Lock()
+	q.lockForSubscriber()
 	defer q.mu.Unlock()
 	if err := q.usableLocked(); err != nil {
 		return err
@@ -288,15 +296,22 @@ func (q *queue) closeLocked() {
 	q.resetLocked()
 }
 
-// evict unloads the queue if it is idle and has no references.
+// evict unloads the queue if it is idle and has no references. The idle queue of a subscriber becomes dormant instead.
 func (q *queue) evict() {
 	e := q.engine
-	q.mu.Lock()
+	q.mu.lockAsIs()
 	defer q.mu.Unlock()
+	if q.isDormantLocked() {
+		return
+	}
 	q.idleSweeps++
 	q.dispatch.Selectors.DropIdle(e.clock.Now())
-	if q.idleSweeps == evictAfter {
+	if q.idleSweeps == evictAfter && q.memory == nil {
 		q.lanes.PageOutUnused() // holds a reference, so a later pass unloads the queue
+	}
+	if q.idleSweeps >= evictAfter && q.mayDeactivateLocked() {
+		q.deactivateLocked()
+		return
 	}
 	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
 	consumed := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0
@@ -311,7 +326,7 @@ func (q *queue) evict() {
 
 // unload is like evict, but does not wait for the queue to become idle.
 func (q *queue) unload() {
-	q.mu.Lock()
+	q.mu.lockAsIs()
 	q.idleSweeps = evictAfter
 	q.mu.Unlock()
 	q.evict()
@@ -335,7 +350,7 @@ func (e *Engine) limitLoaded() {
 // evictIdle unloads the queues that have not been used since the previous call.
 func (e *Engine) evictIdle() {
 	for _, q := range e.queues.all() {
-		if q.memory == nil && !e.life.Stopped() {
+		if !e.life.Stopped() {
 			q.evict()
 		}
 	}
@@ -373,7 +388,9 @@ func shrinkCaches(queues []*queue) {
 	}
 	var consumed []usage
 	for _, q := range queues {
-		q.mu.Lock()
+		if !q.lockIfActive() {
+			continue
+		}
 		switch bytes := q.lanes.CachedBytes(); {
 		case bytes == 0:
 		case q.dispatch.Consumed():

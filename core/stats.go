@@ -449,7 +449,7 @@ func (e *Engine) attachedConsumers(name string) (subscribers, longPolls int) {
 	if q == nil {
 		return 0, 0
 	}
-	q.mu.Lock()
+	q.mu.lockAsIs()
 	defer q.mu.Unlock()
 	n := q.use.consumers
 	if e.cataloged(q.rec) {
@@ -472,5 +472,5 @@ func (e *Engine) Polling(name string) bool {
 	if q.leases.InFlight > q.leases.InSessions+q.leases.Restored {
 		return recent == 0 || stale > 0
 	}
-	return recent == 0 && q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
+	return recent == 0 && q.longPolls.Load() == 0 && e.Now()-q.receives.polledAt.Load() <= pollerPresentMS
 }

@@ -323,6 +323,25 @@ func (dp *Dispatcher) Parked() int {
 	return n
 }
 
+// AtRest reports whether the dispatcher knows of no receiver, except perhaps for one waiter in the plain list.
+func (dp *Dispatcher) AtRest() bool {
+	wq := &dp.Waiters
+	underway := wq.Wakeups.Waiters > 0 || dp.returning.Load() != 0
+	special := dp.Sticky != nil || dp.Ranking.Len() > 0 || len(dp.Selectors.Cursors) > 0
+	return !underway && !special && wq.Plain.Len <= 1 && dp.Parked()+wq.Standby.Len == wq.Plain.Len
+}
+
+// TakeWaiter removes and returns the waiter of a dispatcher that is at rest, without waking it. It returns nil if there
+// is none.
+func (dp *Dispatcher) TakeWaiter() *Waiter {
+	w := dp.Waiters.Plain.First
+	if w != nil {
+		w.List.Remove(w)
+		w.List = nil // it would keep the dispatcher in memory
+	}
+	return w
+}
+
 // Wake wakes enough waiters to receive n messages. It skips waiters that have a selector; selectorSet wakes those when
 // a message matches.
 func (dp *Dispatcher) Wake(n int) {
