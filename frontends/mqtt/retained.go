@@ -164,7 +164,8 @@ func (p *replayer) findCutoff(ctx context.Context, filter string) replayScope {
 // register sets the cutoff of each request that wants retained messages. For a QoS 1 or 2 subscription of a persistent
 // session that is about to get some, it also stores a progress record, so that sending can resume after a disconnect.
 func (p *replayer) register(ctx context.Context, requests []subscribeRequest) error {
-	search, cancel := context.WithTimeout(ctx, cutoffTimeout)
+	// A child would leave a map in ctx for as long as the connection lasts. The timeout alone ends the search soon enough.
+	search, cancel := context.WithTimeout(context.WithoutCancel(ctx), cutoffTimeout)
 	defer cancel()
 	var filters []string
 	for i := range requests {
