@@ -94,6 +94,9 @@ func (q *queue) activateLocked() {
 	if j := q.dormant.journal; j != nil {
 		st = j.state
 	}
+	if q.meter == nil {
+		q.initMeterLocked(&st, true)
+	}
 	q.initActiveLocked(q.qidLocked(), st, q.dormant.durableTail)
 	if q.deleted {
 		q.lanes.Close()
