@@ -132,7 +132,7 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	c.session = store.newSession(client, id)
 	c.decoder = newPublishDecoder(principal.Name, id, c.version)
 	dropUnauthorized(client, in, ack)
-	if !c.encoder.fits(ack.Append(nil, c.version)) {
+	if c.encoder.maxPacket > 0 && !c.encoder.fits(ack.Append(nil, c.version)) {
 		return wire.Errorf(packets.ErrPacketTooLarge, "CONNACK exceeds the client's maximum packet size")
 	}
 	if c.claim, err = store.registry.claim(c.session.key, c); err != nil {

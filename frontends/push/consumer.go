@@ -61,8 +61,8 @@ type ConsumeOptions struct {
 
 	// Ranked, Exclusive, InOrder and Priority have the same meaning as in [core.AttachOptions]. A ranked consumer keeps its
 	// place among the queue's consumers until [Consumer.Unrank] is called.
-	Ranked, Exclusive, InOrder bool
 	Priority                   int
+	Ranked, Exclusive, InOrder bool
 	// Shared means that other connections may also consume from the queue. To leave messages available to them:
 	//   - The consumer checks before each receive that its client is still connected.
 	//   - It requeues the messages that the Sink does not accept, instead of keeping them for later.
@@ -83,6 +83,9 @@ type ConsumeOptions struct {
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Browse requires Options.Broker. Do not combine it with Shared.
 	Browse bool
+	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
+	// subscription that belongs to a single user.
+	DiscardDenied bool
 
 	// Authorize is an optional extra permission check that ends the consumer by returning an error. It is called,
 	// without the connection's lock, whenever the ACL may have changed.
@@ -90,9 +93,6 @@ type ConsumeOptions struct {
 	// Authorize does not replace the built-in check that the client may read the queue. However, the built-in check is
 	// skipped for a queue whose name is reserved by a plugin.
 	Authorize func() error
-	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
-	// subscription that belongs to a single user.
-	DiscardDenied bool
 	// Superseded, if set, is called for each message in delivery order, possibly more than once, without the connection's
 	// lock. If it returns true, the consumer deletes the message instead of delivering it.
 	Superseded func(*core.Delivery) bool
@@ -127,17 +127,17 @@ type Consumer struct {
 	attachment *core.Attachment
 	queueBytes int // charged for keeping the queue loaded
 	options    ConsumeOptions
-	polled     atomic.Bool  // PollLocked was called, so the watch may still be waiting on the queue
 	ackedAt    atomic.Int64 // see Acknowledged
+	polled     atomic.Bool  // PollLocked was called, so the watch may still be waiting on the queue
 
 	// Guarded by the connection's lock.
 	state   consumerState
 	started bool
 	stopped bool
-	denied  error // set when the client has lost access
 	// sinkFull is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
 	sinkFull    bool
 	needsMemory bool       // the consumer has waited for memory for its next message, and has not delivered it yet
+	denied      error      // set when the client has lost access
 	reserved    int64      // bytes of write buffer space reserved for this consumer's next batch
 	aside       *asideList // nil unless the Sink has set messages aside
 	groups      groupFlow

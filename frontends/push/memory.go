@@ -43,13 +43,13 @@ type batchMemory struct {
 	socket   net.Conn
 	inMemory bool // the messages come from a memory queue
 
-	size     int // bytes in the batch so far
-	reserved int // bytes charged to the account
-
 	refused bool      // the batch's first message had to stay in its queue
 	wanted  int       // its size, or 0 if its lease was refused
 	since   time.Time // when the consumer began to wait, or zero
 	retry   *Timer
+
+	size     int // bytes in the batch so far
+	reserved int // bytes charged to the account
 }
 
 // grant tries to reserve the memory that is needed to add a message of n bytes to the batch. It reports whether the
