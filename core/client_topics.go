@@ -176,6 +176,11 @@ func (c *Client) isBound(ctx context.Context, filter, queue string) (bool, error
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
+	return c.unbind(ctx, nil, filter, name)
+}
+
+// unbind implements Unbind. The group may be nil.
+func (c *Client) unbind(ctx context.Context, group *CommitGroup, filter, name string) error {
 	allowed, err := c.authorize(access.Manage, name)
 	if err != nil {
 		return err
@@ -183,7 +188,7 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 	if r := allowed.router(onHomeShard); r != nil {
 		return r.Unbind(ctx, c, filter, name)
 	}
-	return c.engine.unbind(ctx, c, filter, name)
+	return c.engine.unbind(ctx, c, group, filter, name)
 }
 
 // Bindings returns one page of up to limit durable bindings.

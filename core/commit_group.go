@@ -9,9 +9,9 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// A CommitGroup lets several calls of one client share a commit. Its Declare and Bind take effect at once, but may return
-// before that effect is durable. Call Wait before reporting their results. A crash before then undoes the newest calls
-// first, and never undoes a call while keeping a later transaction.
+// A CommitGroup lets several calls of one client share a commit. Its Declare, Bind and Unbind take effect at once, but
+// may return before that effect is durable. Call Wait before reporting their results. A crash before then undoes the newest
+// calls first, and never undoes a call while keeping a later transaction.
 //
 // A call that involves another shard still waits for its own commit. A CommitGroup is safe for concurrent use.
 type CommitGroup struct {
@@ -41,6 +41,11 @@ func (g *CommitGroup) Bind(ctx context.Context, b Binding) error {
 		return c.Bind(ctx, b) // stores nothing, but succeeds if the binding exists
 	}
 	return c.engine.bindInGroup(ctx, c, g, b)
+}
+
+// Unbind is like [Client.Unbind], but leaves the wait for the commit to Wait.
+func (g *CommitGroup) Unbind(ctx context.Context, filter, name string) error {
+	return g.client.unbind(ctx, g, filter, name)
 }
 
 // BindsRemotely reports whether Bind goes to another shard. Only concurrent calls then share a commit.

@@ -295,7 +295,8 @@ func (s *Subscribed) charge(sign int) {
 	}
 }
 
-// Close ends the subscription. It must be called at most once, and not after the subscription has been replaced.
+// Close ends the subscription. It must be called at most once, and not after the subscription has been replaced. First commit
+// the removal of its record; see [Tx.NoteUnsubscribe].
 func (s *Subscribed) Close() {
 	s.charge(-1)
 	if s.Queue != "" || s.Copy == nil {

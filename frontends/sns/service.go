@@ -189,6 +189,9 @@ func (s *service) replace(c *core.Client, active **core.Subscribed, next core.Su
 	if err != nil {
 		return err
 	}
+	if old != nil && tx != nil {
+		tx.NoteUnsubscribe(old)
+	}
 	if err = commit(tx); err == nil {
 		*active = fresh
 	} else if old == nil {
@@ -284,6 +287,7 @@ func (s *service) deleteTopic(ctx context.Context, c *core.Client, name string) 
 			return err
 		}
 	}
+	tx.NoteUnsubscribe(s.topic(name).active)
 	if err := commit(tx); err != nil {
 		return err
 	}
@@ -413,6 +417,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 func (s *service) deleteSubscription(ctx context.Context, c *core.Client, sub *subscription) error {
 	tx := c.Begin()
 	_ = tx.DropRecord(subscriptionRecords + sub.ID) // cannot fail: the name is valid
+	tx.NoteUnsubscribe(sub.active)
 	if err := commit(tx); err != nil {
 		return err
 	}

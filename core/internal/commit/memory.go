@@ -22,9 +22,6 @@ type Operation struct {
 	After uint64
 	// Publish makes the operation follow the client's earlier publishes.
 	Publish bool
-	// Routed makes the operation follow the removals of stored subscriptions. A crash could otherwise restore a
-	// subscription that has missed an acknowledged message.
-	Routed bool
 }
 
 // operation describes the operation that holds the sequencer lock.
@@ -46,9 +43,6 @@ func (s *Sequencer) BeginOperation(op Operation) (*Batch, error) {
 	if op.Publish {
 		after = max(after, op.Order.published)
 	}
-	if op.Routed {
-		after = max(after, s.unbound)
-	}
 	s.op = operation{
 		order: op.Order, after: after,
 		edits: len(batch.change.Edits), events: len(batch.events), traced: len(batch.traced),
@@ -62,17 +56,6 @@ func (s *Sequencer) BeginOperation(op Operation) (*Batch, error) {
 		op.Order.published = batch.n
 	}
 	return batch, nil
-}
-
-// NoteUnbind records that the batch removes or replaces a stored subscription; see Operation.Routed.
-func (batch *Batch) NoteUnbind() { batch.seq.unbound = batch.n }
-
-// UnbindResult returns the commit that Operation.Routed follows, for a publish that joins no batch; see ResultOf.
-func (s *Sequencer) UnbindResult() *Result {
-	s.mu.Lock()
-	n := s.unbound
-	s.mu.Unlock()
-	return s.ResultOf(n)
 }
 
 // PublishAfter returns the newest batch that a publish to the queue must not overtake.
