@@ -49,17 +49,22 @@ func (c *conn) sessionDrops() bool {
 	return atMessageLimit || nearByteLimit
 }
 
-// reportReplay responds to a bridge's UNSUBSCRIBE for wire.ReplayFilter. It returns false for any other UNSUBSCRIBE.
-func (c *conn) reportReplay(in *wire.Subscribe) bool {
-	if c.Trust == message.Foreign || len(in.Filters) != 1 || in.Filters[0].Filter != wire.ReplayFilter {
-		return false
+// asksAboutReplay reports whether an UNSUBSCRIBE packet is a bridge's for wire.ReplayFilter.
+func (c *conn) asksAboutReplay(in *wire.Subscribe) bool {
+	return c.Trust != message.Foreign && len(in.Filters) == 1 && in.Filters[0].Filter == wire.ReplayFilter
+}
+
+// reportReplay responds to such a packet, after the UNSUBSCRIBE packets that precede it.
+func (c *conn) reportReplay(id uint16) error {
+	if err := c.flushUnsubscribes(); err != nil {
+		return err
 	}
 	reason := packets.CodeNoSubscriptionExisted
 	if c.order.replaying() {
 		reason = packets.CodeSuccess
 	}
-	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, []byte{reason.Code}, ""))
-	return true
+	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, id, []byte{reason.Code}, ""))
+	return nil
 }
 
 // applyLabel completes a bridge's message for the queue, or for its topic if the queue is empty. An error is either a
