@@ -83,6 +83,7 @@ type broker struct {
 	stop   func()
 
 	declared declared.Memory
+	commits  heldCommitter
 }
 
 func (b *broker) ok(err error) {
@@ -115,8 +116,9 @@ func (b *broker) start(t testing.TB) *broker {
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: b.fs, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	b.ok(err)
+	b.commits.Committer = db
 	o := core.Options{
-		Store: db, Committer: db, Boot: boot, Logger: log,
+		Store: db, Committer: &b.commits, Boot: boot, Logger: log,
 		Users: &usertest.Users{Access: b.acl.Load, Limits: b.quotas.Load}, Interceptors: b.hooks,
 	}
 	o.CommitBytes, o.Space = b.commitBytes, b.space
