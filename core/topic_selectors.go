@@ -35,7 +35,8 @@ func (f *fanout) skipsBindings(bindings []*binding) bool {
 }
 
 // screen removes bindings whose selectors obviously reject every message. That takes so little work that it can come before
-// the selectors are charged. It keeps the bindings that the ACL may deny, so that denials are counted regardless of selectors.
+// the selectors are charged. It keeps the bindings that the ACL may deny, so that denials are counted regardless of
+// selectors.
 func (f *fanout) screen(l *queueOpsList, bindings []*binding) ([]*binding, error) {
 	needsMoreThanRead := f.publish.ownerOnly || f.publish.About != (Target{}) // see binding.authorized
 	if needsMoreThanRead || !f.skipsBindings(bindings) {
@@ -71,6 +72,9 @@ func (f *fanout) preselect(bindings []*binding) []*binding {
 	rejected := 0
 	unfinished := false
 	remaining := withoutUnselected(bindings, func(b *binding) bool {
+		if unfinished { // a lookup in this message is costly, and only runFilter limits such work
+			return true
+		}
 		for i := range f.msgs {
 			env := f.env(i)
 			env.Steps = b.sel.Cost()
