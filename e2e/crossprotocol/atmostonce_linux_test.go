@@ -134,8 +134,15 @@ func TestSlowAutoAckConsumerGetsResponsesAndAllItsQueues(t *testing.T) {
 	for queue := range modes {
 		sendBacklog(t, n, queue)
 	}
-	for queue, mode := range modes {
-		c.Subscribe(t, queue, mode)
+	// The broker paces a connection only from its first ack:auto subscription on. Waiting for receipts would read at full
+	// speed, so all subscriptions go in one write.
+	var subscribes []byte
+	for _, queue := range []string{"second", "first", "third"} {
+		frame := harness.EncodeSTOMP("SUBSCRIBE", "", "id", queue, "destination", "/queue/"+queue, "ack", modes[queue])
+		subscribes = append(subscribes, frame...)
+	}
+	if err := c.Write(subscribes); err != nil {
+		t.Fatal(err)
 	}
 	received := map[string]int{}
 	for range backlogJobs {
