@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasemq/broker/cluster/router"
@@ -84,6 +85,7 @@ func TestShardZeroIsNotResumedWhileNoOtherShardResponds(t *testing.T) {
 		s.wantOnlySuspended(0)
 
 		s.Stop(1)
+		synctest.Wait() // shard 0 notices that the link has ended
 		for _, apply := range []bool{false, true} {
 			_, err := s.Shard(0).Router.Confirm(s.t.Context(), 0, apply, "")
 			s.wantError(err, router.ErrState)
