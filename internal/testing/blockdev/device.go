@@ -90,8 +90,6 @@ type request struct {
 const (
 	opMount      = "mount"
 	opSetLatency = "set the latency"
-	opCutPower   = "cut the power"
-	opRemount    = "remount"
 )
 
 // Device is a mounted device. It is safe for concurrent use.
@@ -135,13 +133,6 @@ func Mount(dir string, config Config) (*Device, error) {
 func (d *Device) SetLatency(latency time.Duration) error {
 	return d.call(request{Operation: opSetLatency, Config: Config{Latency: latency}})
 }
-
-// CutPower fails all writes until Remount. Of the writes in flight, a random subset of the 4 KiB blocks is stored. Writes
-// that have completed are kept, also if a serial device has not flushed them.
-func (d *Device) CutPower() error { return d.call(request{Operation: opCutPower}) }
-
-// Remount unmounts the file system, restores the power and mounts what has reached the device. No file may be open.
-func (d *Device) Remount() error { return d.call(request{Operation: opRemount}) }
 
 // Close unmounts the file system and discards the device. Stop the processes that use it first.
 func (d *Device) Close() error {

@@ -15,6 +15,8 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
+const blockBytes = 4096
+
 func TestMain(m *testing.M) {
 	Main()
 	os.Exit(m.Run())
@@ -83,22 +85,6 @@ func TestWritesWaitForTheDevice(t *testing.T) {
 		if took := time.Since(start); took < want {
 			t.Errorf("%s: the writes took %v, want at least %v", kind, took, want)
 		}
-	}
-}
-
-func TestPowerCutKeepsOnlyWhatReachedTheDevice(t *testing.T) {
-	tier.Integration(t)
-	d, dir := mount(t, Config{Kind: Cloud})
-	writeBlocks(t, filepath.Join(dir, "before"), 1, 1)
-	if err := d.CutPower(); err != nil {
-		t.Fatal(err)
-	}
-	_ = os.WriteFile(filepath.Join(dir, "after"), nil, 0o600) // Succeeds if the kernel needs no write for it.
-	if err := d.Remount(); err != nil {
-		t.Fatal(err)
-	}
-	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 || files[0].Name() != "before" {
-		t.Errorf("got the files %v and error %v, want only the one from before the cut", files, err)
 	}
 }
 

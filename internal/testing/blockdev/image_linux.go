@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"math/rand/v2"
 	"os"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,7 +16,6 @@ const (
 	imageName  = "image"
 	imageNode  = fuse.FUSE_ROOT_ID + 1
 	imageBytes = 8 << 30 // Enough for a backlog of a few gigabytes.
-	blockBytes = 4096    // A power cut does not tear a block.
 	cloudLanes = 32      // A typical queue depth of a network volume.
 )
 
@@ -29,7 +26,6 @@ type image struct {
 	data     *os.File
 	lanes    chan struct{} // Holds a value for each request in progress.
 	latency  atomic.Int64
-	off      atomic.Bool   // The power is cut.
 	released chan struct{} // Closed when the kernel no longer uses the file system.
 }
 
@@ -68,13 +64,10 @@ func mountImage(dir string, kind Kind) (*image, error) {
 	return m, nil
 }
 
-// wait takes the time of one request. It reports whether the device had power when the request started.
-func (m *image) wait() (started bool) {
+// wait takes the time of one request.
+func (m *image) wait() {
 	m.lanes <- struct{}{}
 	defer func() { <-m.lanes }()
-	if m.off.Load() {
-		return false
-	}
 	// Go's timers can be a millisecond late, so sleep in the kernel, and without the thread's default slack of 50 µs.
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
 	for left := unix.NsecToTimespec(m.latency.Load()); left.Nano() > 0; {
@@ -82,7 +75,6 @@ func (m *image) wait() (started bool) {
 			break
 		}
 	}
-	return true
 }
 
 func (m *image) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
@@ -92,34 +84,14 @@ func (m *image) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadR
 }
 
 func (m *image) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	offset := int64(in.Offset)
-	if !m.wait() {
-		return 0, fuse.EIO
-	}
-	if m.off.Load() {
-		m.tear(data, offset)
-		return 0, fuse.EIO
-	}
-	n, err := m.data.WriteAt(data, offset)
+	m.wait()
+	n, err := m.data.WriteAt(data, int64(in.Offset))
 	return uint32(n), fuse.ToStatus(err)
-}
-
-// tear stores a random subset of a write's blocks.
-func (m *image) tear(data []byte, offset int64) {
-	for block := range slices.Chunk(data, blockBytes) {
-		if rand.N(2) == 0 {
-			_, _ = m.data.WriteAt(block, offset) // The write fails anyway.
-		}
-		offset += blockBytes
-	}
 }
 
 // Fsync handles a flush, which the kernel sends only to a serial device.
 func (m *image) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status {
 	m.wait()
-	if m.off.Load() {
-		return fuse.EIO
-	}
 	return fuse.OK
 }
 

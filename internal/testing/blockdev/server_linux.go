@@ -58,15 +58,6 @@ func (s *server) handle(r request) error {
 		return s.create(r.Dir, r.Config)
 	case opSetLatency:
 		s.image.latency.Store(int64(r.Config.Latency))
-	case opCutPower:
-		s.image.off.Store(true)
-	case opRemount:
-		if err := command("umount", s.dir); err != nil {
-			return err
-		}
-		s.mounted = false
-		s.image.off.Store(false)
-		return s.mount()
 	}
 	return nil
 }
