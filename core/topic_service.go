@@ -215,6 +215,31 @@ func (s Subscription) Authorize(c *Client) error {
 // publish reaches exactly one of the two. Subscribe returns ErrQuota if s exceeds a limit of its user, unless the client
 // acts as the broker.
 func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error) {
+	b, err := c.checkedBinding(s, old)
+	if err != nil {
+		return nil, err
+	}
+	if old != nil {
+		old.next.Store(b)
+		defer old.Close()
+	}
+	b.subscribed.charge(1)
+	if s.Queue != "" || s.Copy == nil {
+		c.engine.bindings.tree.Insert(s.Topic, b)
+		c.engine.bindings.subscriptions.Store(b, nil)
+	}
+	return b.subscribed, nil
+}
+
+// CheckSubscription returns the error that [Client.Subscribe] would return, and changes nothing. It lets a service commit
+// the change of a subscription before it activates the change; see [Tx.NoteUnsubscribe].
+func (c *Client) CheckSubscription(s Subscription, old *Subscribed) error {
+	_, err := c.checkedBinding(s, old)
+	return err
+}
+
+// checkedBinding returns the inactive binding of a subscription that may replace old, which may be nil.
+func (c *Client) checkedBinding(s Subscription, old *Subscribed) (*binding, error) {
 	if match.CheckTopic(s.Topic) != nil || !hasAnyPrefix(s.Topic, c.principal.OwnedPrefixes) {
 		return nil, ErrInvalidTopic
 	}
@@ -235,15 +260,8 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 		if err := e.deferred.checkReplace(old.binding, b); err != nil {
 			return nil, err
 		}
-		old.next.Store(b)
-		defer old.Close()
 	}
-	b.subscribed.charge(1)
-	if s.Queue != "" || s.Copy == nil {
-		e.bindings.tree.Insert(s.Topic, b)
-		e.bindings.subscriptions.Store(b, nil)
-	}
-	return b.subscribed, nil
+	return b, nil
 }
 
 // admit checks the limits of the subscription's user.

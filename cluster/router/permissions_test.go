@@ -200,6 +200,9 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"Subscribe": func() bool {
 			return errors.Is(errorOf(c.Subscribe(core.Subscription{Topic: "a", Queue: "on0"}, nil)), core.ErrInvalidTopic)
 		},
+		"CheckSubscription": func() bool {
+			return errors.Is(c.CheckSubscription(core.Subscription{Topic: "a", Queue: "on0"}, nil), core.ErrInvalidTopic)
+		},
 
 		// Methods that check the destination of each job that they find, unless it is the user's own.
 		"RemoveJob":  func() bool { return onHome(c.RemoveJob(ctx, "ID:1"), nil) },

@@ -182,24 +182,30 @@ func awaitChanges(ctx context.Context, c *core.Client) error {
 }
 
 // replace makes next the core's subscription in place of *active, which may be nil, and commits tx. It checks the quotas
-// unless c acts as the broker. After an error, nothing has changed.
+// unless c acts as the broker. After an error, *active is unchanged.
 func (s *service) replace(c *core.Client, active **core.Subscribed, next core.Subscription, tx *core.Tx) error {
 	old := *active
+	if old != nil && tx != nil {
+		// Commit first. Otherwise, a publish that only old accepts could be confirmed, and a crash then restore old.
+		if err := c.CheckSubscription(next, old); err != nil {
+			return err
+		}
+		tx.NoteUnsubscribe(old)
+		if err := commit(tx); err != nil {
+			return err
+		}
+		return s.replace(s.broker, active, next, nil)
+	}
 	fresh, err := c.Subscribe(next, old)
 	if err != nil {
 		return err
 	}
-	if old != nil && tx != nil {
-		tx.NoteUnsubscribe(old)
+	if err := commit(tx); err != nil {
+		fresh.Close() // it has replaced nothing
+		return err
 	}
-	if err = commit(tx); err == nil {
-		*active = fresh
-	} else if old == nil {
-		fresh.Close()
-	} else {
-		*active, _ = s.broker.Subscribe(old.Subscription, fresh) // cannot fail: the broker has no quotas
-	}
-	return err
+	*active = fresh
+	return nil
 }
 
 func textBytes(maps ...map[string]string) (n int) {

@@ -1,6 +1,7 @@
 package sns
 
 import (
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -57,4 +58,32 @@ func TestChangedSubscriptionDelaysOnlyItsTopic(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestChangedSubscriptionAppliesOnlyOnceItsChangeIsInABatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := (&broker{endpoints: new(endpoint)}).start(t)
+		topic, busy := b.topic("t"), b.topic("busy")
+		sub := b.subscribe(topic, "q", raw)
+		b.subscribe(busy, "large", raw)
+		release := b.commits.hold()
+		for range 50 { // enough to fill the open batch
+			go b.call("Publish", busy, "Message="+strings.Repeat("x", 100<<10))
+			synctest.Wait()
+		}
+		go b.call("SetSubscriptionAttributes", sub, "AttributeName=FilterPolicy", `AttributeValue={"color":["red"]}`)
+		synctest.Wait()
+
+		var acknowledged atomic.Bool
+		go func() {
+			b.call("Publish", topic, "Message=missed")
+			acknowledged.Store(true)
+		}()
+		synctest.Wait()
+		early := acknowledged.Load()
+		release()
+		b.eventually("the acknowledgement", acknowledged.Load)
+		synctest.Wait()
+		b.equal("acknowledged before the commit", early, false)
+	})
 }
