@@ -1,9 +1,11 @@
 package core_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // selectorSource draws selectors and messages from so few names and values that they often match.
@@ -262,5 +265,31 @@ func TestBindingThatRejectsAMessageStillLetsItsQueueRefuseIt(t *testing.T) {
 	n.ok(publishColor(t, operator, "red"))
 	if err := publishColor(t, operator, "red"); !errors.Is(err, core.ErrQueueFull) {
 		t.Errorf("the publish to a full queue returned %v, want %v", err, core.ErrQueueFull)
+	}
+}
+
+// Each lookup of JMSReplyTo encodes a binary correlation ID as text, so the allocations count the lookups.
+func TestCostlyLookupIsNotRepeatedForEverySelector(t *testing.T) {
+	tier.NoRace(t)
+	const selectors, idBytes = 1000, 128 << 10
+	const bytesPerLookup = 9 * idBytes // the text has twice the size, and its buffer grows in steps
+	n := newACLNode(t, "user ann; topic read t; queue all *")
+	for i := range selectors {
+		b := core.Binding{Filter: "t", Options: core.BindingOptions{Selector: "JMSReplyTo IS NOT NULL"}}
+		_, _, err := n.as("ann").Declare(t.Context(), fmt.Sprint("q", i), settings.QueueConfig{}, b)
+		n.ok(err)
+	}
+	id := core.Attribute{Kind: message.AttributeProperty, Name: message.PropertyCorrelationID}
+	id.Value = bytes.Repeat([]byte{0xff}, idBytes)
+	p := core.TopicPublish{Topic: "t", Messages: []core.Message{{Origin: core.OriginMQTT, Attributes: []core.Attribute{id}}}}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := n.as("operator").PublishTopic(t.Context(), p, nil)
+	runtime.ReadMemStats(&after)
+	n.ok(err)
+	lookups := (after.TotalAlloc - before.TotalAlloc) / bytesPerLookup
+	t.Logf("about %d lookups", lookups)
+	if lookups > selectors*2/3 {
+		t.Errorf("the publish made about %d lookups, want far fewer than one for each of %d selectors", lookups, selectors)
 	}
 }
