@@ -297,28 +297,40 @@ func (f *guardedFile) extend(n int) {
 // pageBytes is the unit in which the operating system usually writes a file to disk.
 const pageBytes = 4 << 10
 
+// sectorBytes is the smallest unit of which a power failure can keep one and lose the next.
+const sectorBytes = 512
+
 // clearOldData overwrites with zeros what would follow the next n bytes in a reused WAL file.
 //
 // The old data there can be the middle of a message body. After a crash, replay would take a valid chunk in that body for
 // the next record. The zeros cover two headers, because a scan also looks behind an unreadable one. They continue to the
 // end of the page, which the disk must write anyway.
 //
-// Errors are ignored, as in extend.
-func (f *guardedFile) clearOldData(n int) {
+// If the bytes end with a sector, a power failure could keep them without the zeros, so the zeros are synced first. That is
+// not necessary at the end of a block, because a block starts with a header.
+//
+// Write errors are ignored, as in extend.
+func (f *guardedFile) clearOldData(n int) error {
 	end := f.offset + int64(n)
 	needed := min(end+2*walHeaderBytes, f.recycled)
 	if needed <= max(end, f.cleared) {
-		return
+		return nil
 	}
 	f.cleared = min((needed+pageBytes-1)/pageBytes*pageBytes, f.recycled)
 	_, _ = f.File.WriteAt(f.guard.zeroPages[:f.cleared-end], end)
+	if end%sectorBytes == 0 && end%recordBlockBytes != 0 {
+		return f.syncLog()
+	}
+	return nil
 }
 
 // Write implements vfs.File.
 func (f *guardedFile) Write(p []byte) (int, error) {
 	if f.kind == fileLog {
 		f.extend(len(p))
-		f.clearOldData(len(p))
+		if err := f.clearOldData(len(p)); err != nil {
+			return 0, err
+		}
 	}
 	if f.deferred {
 		// Pebble believes that more is durable. After a power failure, that claim would make a lost write look like damage.

@@ -5,11 +5,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
 // chunkForQueue9 returns a WAL chunk that adds a message to queue 9. It has the oldest format, which needs no WAL number.
@@ -59,5 +62,47 @@ func TestReplayTakesNoOldBodyInAReusedWALForARecord(t *testing.T) {
 	}
 	if got := seqs(t, d2, 2); len(got) != 2 {
 		t.Errorf("queue 2 has the messages %v, want 1 and 2", got)
+	}
+}
+
+func TestPowerFailureExposesNoOldBodyBehindARecordThatEndsWithAPage(t *testing.T) {
+	fs := vfs.NewCrashableMem()
+	var cutting atomic.Bool
+	var crashed []*vfs.MemFS
+	d := openForTest(t, Options{FS: faulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log") && cutting.Load() {
+			for seed := range uint64(20) {
+				rng := rand.New(rand.NewPCG(seed, 0))
+				crashed = append(crashed, fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rng}))
+			}
+		}
+		return nil
+	}))})
+	currentWAL := func() syncedLength { return d.guard.tracker.snapshot()[1] }
+	for range 3 {
+		mustCommit(t, d, put(ref(1, 1), make([]byte, 20000)))
+		noError(t, d.pebble.Flush())
+	}
+	const size = 200
+	mustCommit(t, d, put(ref(2, 1), make([]byte, size)))
+	first := currentWAL()
+	wal, err := fs.OpenReadWrite(fmt.Sprintf("data/%06d.log", first.num), vfs.WriteCategoryUnspecified)
+	noError(t, err)
+	_, err = wal.WriteAt(chunkForQueue9(t), pageBytes) // stands for an old message body
+	noError(t, err)
+	noError(t, wal.Sync())
+	noError(t, wal.Close())
+
+	cutting.Store(true)
+	overhead := first.length - size
+	mustCommit(t, d, put(ref(2, 2), make([]byte, pageBytes-first.length-overhead)))
+	cutting.Store(false)
+	if got := currentWAL(); got.length != pageBytes || got.recycled == 0 || len(crashed) == 0 {
+		t.Fatalf("the WAL is %+v after %d crashes, want a reused file that ends with its first page", got, len(crashed))
+	}
+	for _, fs := range crashed {
+		if got := seqs(t, openForTest(t, Options{FS: fs}), 9); len(got) > 0 {
+			t.Fatalf("queue 9 has the messages %v, which were never committed", got)
+		}
 	}
 }
