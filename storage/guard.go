@@ -53,7 +53,7 @@ type guardFS struct {
 
 	tracker   syncTracker
 	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
-	zeroPages [2 * pageBytes]byte       // for clearOldData
+	zeroPages [2 * pageBytes]byte       // for guardedFile.clear
 	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
 	reads     inflight.Set
 	logSyncs  atomic.Uint64
@@ -273,9 +273,11 @@ type guardedFile struct {
 	offset   int64
 	size     int64 // size of a WAL file, including the zeros appended by f.extend
 	recycled int64 // initial size of an old WAL file that Pebble is reusing
-	cleared  int64 // end of the zeros that f.clearOldData has written
 	durable  int64 // offset at the latest fsync
 	deferred bool  // Pebble has asked for an fsync that has not happened
+
+	cleared        int64 // end of the zeros that f.clear has written
+	clearedDurably int64 // cleared at the latest fsync
 }
 
 // logAheadBytes is the increment by which a new WAL file is extended.
@@ -294,41 +296,11 @@ func (f *guardedFile) extend(n int) {
 	}
 }
 
-// pageBytes is the unit in which the operating system usually writes a file to disk.
-const pageBytes = 4 << 10
-
-// sectorBytes is the smallest unit of which a power failure can keep one and lose the next.
-const sectorBytes = 512
-
-// clearOldData overwrites with zeros what would follow the next n bytes in a reused WAL file.
-//
-// The old data there can be the middle of a message body. After a crash, replay would take a valid chunk in that body for
-// the next record. The zeros cover two headers, because a scan also looks behind an unreadable one. They continue to the
-// end of the page, which the disk must write anyway.
-//
-// If the bytes end with a sector, a power failure could keep them without the zeros, so the zeros are synced first. That is
-// not necessary at the end of a block, because a block starts with a header.
-//
-// Write errors are ignored, as in extend.
-func (f *guardedFile) clearOldData(n int) error {
-	end := f.offset + int64(n)
-	needed := min(end+2*walHeaderBytes, f.recycled)
-	if needed <= max(end, f.cleared) {
-		return nil
-	}
-	f.cleared = min((needed+pageBytes-1)/pageBytes*pageBytes, f.recycled)
-	_, _ = f.File.WriteAt(f.guard.zeroPages[:f.cleared-end], end)
-	if end%sectorBytes == 0 && end%recordBlockBytes != 0 {
-		return f.syncLog()
-	}
-	return nil
-}
-
 // Write implements vfs.File.
 func (f *guardedFile) Write(p []byte) (int, error) {
 	if f.kind == fileLog {
 		f.extend(len(p))
-		if err := f.clearOldData(len(p)); err != nil {
+		if err := f.clearOldData(p); err != nil {
 			return 0, err
 		}
 	}
@@ -400,6 +372,7 @@ func (f *guardedFile) synced(err error) error {
 		return f.guard.failed(f.kind, "fsync", f.name, err)
 	}
 	f.durable = f.offset
+	f.clearedDurably = f.cleared
 	f.deferred = false
 	if f.num != 0 && (f.kind == fileLog || f.kind == fileManifest) {
 		f.guard.tracker.record(f.kind, syncedLength{f.num, f.offset, f.recycled})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"io"
+	"iter"
 	"math/bits"
 	"syscall"
 
@@ -208,17 +209,28 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	return size
 }
 
-// limitSyncOffsets lowers the fsynced length in the headers of WAL chunks to at most limit. Pebble writes whole chunks,
-// which only padding or the file's trailer can follow. Both are shorter than a header.
+// walChunks yields the chunks in one write to a WAL. Pebble writes whole chunks, which only padding or the file's trailer
+// can follow. Both are shorter than a header.
+func walChunks(write []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for len(write) >= walHeaderBytes {
+			size := walHeaderBytes + int(binary.LittleEndian.Uint16(write[4:]))
+			if !yield(write[:size]) {
+				return
+			}
+			write = write[size:]
+		}
+	}
+}
+
+// limitSyncOffsets lowers the fsynced length in the headers of WAL chunks to at most limit.
 func limitSyncOffsets(chunks []byte, limit int64) {
 	le := binary.LittleEndian
-	for len(chunks) >= walHeaderBytes {
-		size := walHeaderBytes + int(le.Uint16(chunks[4:]))
-		if syncOffset := chunks[recyclableHeaderBytes:]; le.Uint64(syncOffset) > uint64(limit) {
+	for chunk := range walChunks(chunks) {
+		if syncOffset := chunk[recyclableHeaderBytes:]; le.Uint64(syncOffset) > uint64(limit) {
 			le.PutUint64(syncOffset, uint64(limit))
-			le.PutUint32(chunks, maskedCRC(chunks[6:size]))
+			le.PutUint32(chunk, maskedCRC(chunk[6:]))
 		}
-		chunks = chunks[size:]
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,19 +14,26 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/leasemq/broker/core/change"
 )
 
 // chunkForQueue9 returns a WAL chunk that adds a message to queue 9. It has the oldest format, which needs no WAL number.
+// Its first byte is zero.
 func chunkForQueue9(t *testing.T) []byte {
-	var batch pebble.Batch
-	noError(t, Encode(changeOf(put(ref(9, 1), []byte("forged"))), &batch))
-	binary.LittleEndian.PutUint64(batch.Repr(), 1000) // Pebble's sequence number
-	var chunk bytes.Buffer
-	w := record.NewWriter(&chunk)
-	_, err := w.WriteRecord(batch.Repr())
-	noError(t, err)
-	noError(t, w.Close())
-	return chunk.Bytes()
+	for i := 0; ; i++ {
+		var batch pebble.Batch
+		noError(t, Encode(changeOf(put(ref(9, 1), fmt.Append(nil, "forged", i))), &batch))
+		binary.LittleEndian.PutUint64(batch.Repr(), 1000) // Pebble's sequence number
+		var chunk bytes.Buffer
+		w := record.NewWriter(&chunk)
+		_, err := w.WriteRecord(batch.Repr())
+		noError(t, err)
+		noError(t, w.Close())
+		if chunk.Bytes()[0] == 0 {
+			return chunk.Bytes()
+		}
+	}
 }
 
 func TestReplayTakesNoOldBodyInAReusedWALForARecord(t *testing.T) {
@@ -65,7 +73,21 @@ func TestReplayTakesNoOldBodyInAReusedWALForARecord(t *testing.T) {
 	}
 }
 
-func TestPowerFailureExposesNoOldBodyBehindARecordThatEndsWithAPage(t *testing.T) {
+func TestPowerFailureExposesNoOldBodyInAReusedWAL(t *testing.T) {
+	last := func(t *testing.T, d *DB, c *change.Change) { mustCommit(t, d, c.Edits...) }
+	followed := func(t *testing.T, d *DB, c *change.Change) {
+		batch, _, err := d.encode(c)
+		noError(t, err)
+		noError(t, d.pebble.Apply(batch, pebble.NoSync)) // stays in Pebble's buffer
+		mustCommit(t, d, put(ref(2, 3), make([]byte, 100)))
+	}
+	t.Run("behind a write that ends with a page", func(t *testing.T) { testOldBodyAt(t, pageBytes, last) })
+	t.Run("behind a write that ends just before a page", func(t *testing.T) { testOldBodyAt(t, pageBytes-1, last) })
+	t.Run("between the records of one write", func(t *testing.T) { testOldBodyAt(t, pageBytes, followed) })
+}
+
+// testOldBodyAt cuts the power while commit writes a record that ends at the offset of a chunk in an old body.
+func testOldBodyAt(t *testing.T, offset int64, commit func(*testing.T, *DB, *change.Change)) {
 	fs := vfs.NewCrashableMem()
 	var cutting atomic.Bool
 	var crashed []*vfs.MemFS
@@ -86,19 +108,26 @@ func TestPowerFailureExposesNoOldBodyBehindARecordThatEndsWithAPage(t *testing.T
 	const size = 200
 	mustCommit(t, d, put(ref(2, 1), make([]byte, size)))
 	first := currentWAL()
-	wal, err := fs.OpenReadWrite(fmt.Sprintf("data/%06d.log", first.num), vfs.WriteCategoryUnspecified)
+	name := fmt.Sprintf("data/%06d.log", first.num)
+	wal, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
 	noError(t, err)
-	_, err = wal.WriteAt(chunkForQueue9(t), pageBytes) // stands for an old message body
+	_, err = wal.WriteAt(chunkForQueue9(t), offset) // stands for an old message body
 	noError(t, err)
 	noError(t, wal.Sync())
 	noError(t, wal.Close())
 
 	cutting.Store(true)
 	overhead := first.length - size
-	mustCommit(t, d, put(ref(2, 2), make([]byte, pageBytes-first.length-overhead)))
+	commit(t, d, changeOf(put(ref(2, 2), make([]byte, offset-first.length-overhead))))
 	cutting.Store(false)
-	if got := currentWAL(); got.length != pageBytes || got.recycled == 0 || len(crashed) == 0 {
-		t.Fatalf("the WAL is %+v after %d crashes, want a reused file that ends with its first page", got, len(crashed))
+	if got := currentWAL(); got.recycled == 0 || len(crashed) == 0 {
+		t.Fatalf("the WAL is %+v after %d crashes, want a reused file", got, len(crashed))
+	}
+	ends := []int64{currentWAL().length}
+	_, err = scanRecords(fs, name, first.num, func(r logRecord) { ends = append(ends, r.offset) })
+	noError(t, err)
+	if !slices.Contains(ends, offset) {
+		t.Fatalf("the records end at %v, want one at %d", ends, offset)
 	}
 	for _, fs := range crashed {
 		if got := seqs(t, openForTest(t, Options{FS: fs}), 9); len(got) > 0 {
