@@ -52,9 +52,9 @@ type guardFS struct {
 	deferSync atomic.Bool
 
 	tracker   syncTracker
-	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
-	zeroPages [2 * pageBytes]byte       // for guardedFile.clear
-	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
+	zeros     []byte                            // logAheadBytes zeros to extend WAL files; nil if they are not extended
+	zeroPages [clearAheadBytes + pageBytes]byte // for guardedFile.clear
+	syncBegan atomic.Pointer[time.Time]         // nil unless a WAL fsync is running
 	reads     inflight.Set
 	logSyncs  atomic.Uint64
 	waits     atomic.Uint64 // writes that ran out of space

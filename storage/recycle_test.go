@@ -83,6 +83,7 @@ func TestPowerFailureExposesNoOldBodyInAReusedWAL(t *testing.T) {
 	}
 	t.Run("behind a write that ends with a page", func(t *testing.T) { testOldBodyAt(t, pageBytes, last) })
 	t.Run("behind a write that ends just before a page", func(t *testing.T) { testOldBodyAt(t, pageBytes-1, last) })
+	t.Run("behind a write that ends just after a page", func(t *testing.T) { testOldBodyAt(t, pageBytes+1, last) })
 	t.Run("between the records of one write", func(t *testing.T) { testOldBodyAt(t, pageBytes, followed) })
 }
 
@@ -111,7 +112,9 @@ func testOldBodyAt(t *testing.T, offset int64, commit func(*testing.T, *DB, *cha
 	name := fmt.Sprintf("data/%06d.log", first.num)
 	wal, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
 	noError(t, err)
-	_, err = wal.WriteAt(chunkForQueue9(t), offset) // stands for an old message body
+	const lastByteOfRecord = 1 // that of the commit's time
+	oldBody := append([]byte{lastByteOfRecord}, chunkForQueue9(t)...)
+	_, err = wal.WriteAt(oldBody, offset-1)
 	noError(t, err)
 	noError(t, wal.Sync())
 	noError(t, wal.Close())
