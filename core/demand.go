@@ -106,8 +106,11 @@ func (q *queue) noteDemandLocked(o *ReceiveOptions) {
 
 // demand returns the demand on q. If there is none, it removes q from the candidates.
 func (q *queue) demand() (all []Demand) {
-	q.mu.Lock()
+	q.mu.lockAsIs()
 	defer q.mu.Unlock()
+	if q.isDormantLocked() {
+		return q.dormantDemandLocked()
+	}
 	now := q.engine.Now()
 	add := func(selector, user string, waiting bool, starvedAt int64) {
 		if waiting {
@@ -133,4 +136,16 @@ func (q *queue) demand() (all []Demand) {
 		return nil
 	}
 	return all
+}
+
+// dormantDemandLocked is like demand for a dormant queue, which does not know its consumer's user.
+func (q *queue) dormantDemandLocked() []Demand {
+	if w := q.dormant.waiter; w == nil || w.Demand.Passive {
+		q.engine.queues.setDemanded(q, false)
+		return nil
+	}
+	if q.rec.Config.Paused() {
+		return nil
+	}
+	return []Demand{{Queue: q.name, Waiting: true, At: q.engine.Now()}}
 }

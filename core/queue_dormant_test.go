@@ -144,6 +144,20 @@ func TestDormantQueueWakesItsSubscriber(t *testing.T) {
 	})
 }
 
+func TestDemandLeavesAQueueDormant(t *testing.T) {
+	testIdleSubscriber(t, func(t *testing.T, s *idleSubscriber) {
+		s.idle(true)
+		all, err := s.client.Demand(t.Context(), "")
+		s.must(err)
+		if got, want := len(all) == 1 && all[0].Waiting, !s.attachment.InMemory(); got != want {
+			t.Errorf("got the demand %+v, want a waiting consumer only for a stored queue", all)
+		}
+		if !core.Dormant(s.engine, dormantName) {
+			t.Error("the queue is active")
+		}
+	})
+}
+
 func TestDeletingADormantQueueWakesItsSubscriber(t *testing.T) {
 	testIdleSubscriber(t, func(t *testing.T, s *idleSubscriber) {
 		s.idle(true)
