@@ -7,11 +7,16 @@ const requestStackBytes = 10 << 10
 // a large stack.
 //
 // The runtime would otherwise double the stack several times, deep inside the request, and adjust every frame each time.
+func GrowStack() { largeFrame(false) }
+
+// largeFrame has a frame of requestStackBytes. Unless use is true, it spends no time on clearing that frame.
 //
 //go:noinline
-func GrowStack() {
-	var frame [requestStackBytes]byte
-	keep(&frame)
+func largeFrame(use bool) {
+	if use {
+		var frame [requestStackBytes]byte
+		keep(&frame)
+	}
 }
 
 // keep prevents the compiler from removing its argument.

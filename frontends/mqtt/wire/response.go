@@ -66,8 +66,21 @@ func v3ReturnCode(r packets.Code) byte {
 // AppendSuback appends a SUBACK or an UNSUBACK with an optional reason string. MQTT 3 omits that string, and the codes of
 // an UNSUBACK.
 func AppendSuback(b []byte, v Version, t byte, id uint16, codes []byte, text string) []byte {
+	if t == packets.Suback && text == "" {
+		return appendPlainSuback(b, v, id, codes)
+	}
 	properties := packets.Properties{ReasonString: text}
 	return appendPacket(b, v, t, &packets.Packet{PacketID: id, ReasonCodes: codes, Properties: properties})
+}
+
+// appendPlainSuback appends a SUBACK without properties. mochi-mqtt would search a map for each possible property.
+func appendPlainSuback(b []byte, v Version, id uint16, codes []byte) []byte {
+	header := []byte{byte(id >> 8), byte(id), 0} // the last byte is the length of the properties
+	if v != V5 {
+		header = header[:2]
+	}
+	b = appendVarint(append(b, packets.Suback<<4), len(header)+len(codes))
+	return append(append(b, header...), codes...)
 }
 
 // AppendPingresp appends a PINGRESP, which is the same in all versions.
