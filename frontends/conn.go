@@ -30,12 +30,12 @@ type Conn struct {
 	traffic  traffic.Counters
 	activity *activity.Source
 	failed   atomic.Bool // a read or write has failed
+	relayed  bool        // the connection comes from a standby, over TLS
 
 	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
 	records   *recordLimiter           // likewise
 	header    headerCounter
 	account   *budget.Account
-	relayed   bool // the connection comes from a standby, over TLS
 	// chains holds the client's verified certificate chains. It is set by the first read, if there is a Limits.Revocations.
 	chains atomic.Pointer[[][]*x509.Certificate]
 	// tlsBuffer is how far the input buffer of each TLS layer has grown beyond smallTLSBuffer.

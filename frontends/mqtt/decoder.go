@@ -27,11 +27,11 @@ type publishDecoder struct {
 	from       string // the client's name as a publisher; see publisherName
 	version    wire.Version
 	attrs      []core.Attribute
-	msgs       *[1]core.Message  // nil until the client publishes
-	topics     map[string]string // cache of topic names, which avoids allocating a string for each PUBLISH
-	aliases    []string          // topic names, indexed by the aliases that the client has defined
-	cacheBytes int               // estimated memory of topics
-	memory     int               // estimated memory of topics and aliases
+	msgs       *[1]core.Message        // nil until the client publishes
+	topics     map[string]string       // cache of topic names, which avoids allocating a string for each PUBLISH
+	aliases    *[maxAliases + 1]string // topic names, indexed by the aliases that the client has defined
+	cacheBytes int                     // estimated memory of topics
+	memory     int                     // estimated memory of topics and aliases
 }
 
 func newPublishDecoder(user, clientID string, v wire.Version) publishDecoder {
@@ -56,7 +56,7 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 			p.Alias, maxAliases)
 	}
 	if p.Alias > 0 && d.aliases == nil {
-		d.aliases = make([]string, maxAliases+1)
+		d.aliases = new([maxAliases + 1]string)
 	}
 	if len(p.Topic) == 0 { // ParsePublish accepts an empty topic only together with an alias
 		if d.aliases[p.Alias] == "" {

@@ -79,8 +79,8 @@ type replayer struct {
 	order   *sendOrder
 	account *budget.Account
 	system  func() map[string]string // returns the current $SYS values
-	copied  atomic.Bool              // true once this connection has begun queuing retained messages
 	worker  sync.WaitGroup
+	copied  atomic.Bool // true once this connection has begun queuing retained messages
 
 	// delivering lets only one of the session's two queues deliver at a time. It prevents this race:
 	//   1. Queue A checks with expireStale that a retained message is still current.
@@ -91,11 +91,11 @@ type replayer struct {
 	// mu guards the fields below. It stays locked while a replay's progress record is submitted, so that the
 	// records are stored in the order in which p.pending changes.
 	mu            sync.Mutex
+	running       bool
+	awaitingSpace bool                        // awaitSpace is running
 	pending       map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
 	queue         []*replay
-	running       bool
 	postponed     []*replay // wait for disk space, at most one per filter
-	awaitingSpace bool      // awaitSpace is running
 
 	// finished holds the filters whose replays have ended, but whose progress is still stored.
 	finished map[string]bool

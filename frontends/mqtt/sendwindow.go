@@ -76,17 +76,17 @@ const (
 // the client's Receive Maximum. The connection's lock guards it.
 type sendWindow struct {
 	limit          int
-	fixed          bool           // the client or the operator has chosen the limit, so it applies in full
-	statedByClient bool           // the client has sent a Receive Maximum
+	fixed          bool   // the client or the operator has chosen the limit, so it applies in full
+	statedByClient bool   // the client has sent a Receive Maximum
+	blockedID      uint16 // packet ID that must be freed before the next message can be sent; 0 if none
+	nextShared     uint16
 	adaptive       adaptiveWindow // lowers any other limit
 	prefetch       int            // the largest prefetch setting of the client's queues, which overrides a smaller adaptive window
 	deliveries     map[uint16]inFlight
 	inherited      map[core.Seq]bool // QoS 2 messages that an earlier connection sent without getting PUBREC
 	// reserved counts the messages that source.moveToSession took from $share groups for this client and that have not
 	// been sent yet. Although unsent, these messages already count toward the client's Receive Maximum.
-	reserved   int
-	blockedID  uint16 // packet ID that must be freed before the next message can be sent; 0 if none
-	nextShared uint16
+	reserved int
 }
 
 func newSendWindow(limit int, unconfirmed []uint64) sendWindow {

@@ -125,9 +125,9 @@ type Consumer struct {
 	queue      string
 	sink       Sink
 	attachment *core.Attachment
-	queueBytes int // charged for keeping the queue loaded
 	options    ConsumeOptions
 	ackedAt    atomic.Int64 // see Acknowledged
+	queueBytes int32        // charged for keeping the queue loaded
 	polled     atomic.Bool  // PollLocked was called, so the watch may still be waiting on the queue
 
 	// Guarded by the connection's lock.
@@ -185,13 +185,13 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 		k.scheduleLocked()
 	})
 	k.grant = k.admit
-	k.memory = batchMemory{socket: c.Socket, inMemory: attachment.InMemory()}
+	k.memory = batchMemory{conn: c, inMemory: attachment.InMemory()}
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
 	c.Lock()
 	if len(c.consumers) > 0 { // connBytes covers the first queue
-		k.queueBytes = attachment.MemoryBytes()
+		k.queueBytes = int32(attachment.MemoryBytes())
 	}
 	c.Account.Add(k.memoryBytes())
 	c.consumers = append(c.consumers, k)

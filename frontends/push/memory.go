@@ -1,7 +1,6 @@
 package push
 
 import (
-	"net"
 	"time"
 	"unsafe"
 
@@ -40,7 +39,7 @@ func (c *Conn) evict() {
 // Many slow consumers that each hold a different large message could exhaust memory. To prevent this, a consumer that
 // cannot get a reservation waits until memory is freed.
 type batchMemory struct {
-	socket   net.Conn
+	conn     *Conn
 	inMemory bool // the messages come from a memory queue
 
 	refused bool      // the batch's first message had to stay in its queue
@@ -90,7 +89,7 @@ func (m *batchMemory) mayGrow(account *budget.Account, size int) bool {
 	if account.MayPrefetch(budget.Output, size) {
 		return true
 	}
-	if tcp, _ := tcpinfo.Read(frontends.Unwrap(m.socket)); tcp.Unsent > 0 || m.size > 0 {
+	if tcp, _ := tcpinfo.Read(frontends.Unwrap(m.conn.Socket)); tcp.Unsent > 0 || m.size > 0 {
 		return false
 	}
 	if m.inMemory {
@@ -176,7 +175,7 @@ func (k *Consumer) blockForMemory() bool {
 }
 
 func (k *Consumer) memoryBytes() int {
-	return consumerBytes + k.queueBytes + k.options.Selector.MemoryBytes()
+	return consumerBytes + int(k.queueBytes) + k.options.Selector.MemoryBytes()
 }
 
 // CopyBytes estimates the memory for a copy of a stored message.

@@ -29,7 +29,6 @@ type MemoryBuffer struct {
 	account    *budget.Account       // of the session that owns the queue
 	queued     *atomic.Int64         // total size of the messages in that session's memory queues
 	onOverflow func()                // called once when settings.OverflowClose closes the queue
-	closed     bool                  // the queue overflowed and accepts no more messages
 	Leased     map[change.Seq][]byte // records of messages that have a lease; nil for those that Shrink has dropped
 	prefetch   int                   // see core.Attachment.SetPrefetch; 0 until it is set
 	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
@@ -39,6 +38,7 @@ type MemoryBuffer struct {
 
 	unacknowledging int32 // subscribers with core.AttachOptions.Unacknowledged
 	closeSuspended  bool  // because of them, settings.OverflowDropOldest has replaced settings.OverflowClose
+	closed          bool  // the queue overflowed and accepts no more messages
 
 	bytes       atomic.Int64   // memory of the messages
 	newestBytes atomic.Int64   // memory of the newest message
