@@ -137,6 +137,8 @@ func brokersTable(group durabilityGroup, full bool) string {
 				return "failed"
 			case m == metricIdle:
 				return formatNumber(e.median(m)) + " KiB"
+			case e.median(m) == 0:
+				return "no delivery within a run"
 			case e.Warmup != nil && !e.Warmup.stable():
 				return formatNumber(e.median(m)) + "/s (still warming up)" + e.mark()
 			default:
