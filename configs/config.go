@@ -26,6 +26,7 @@ type Config struct {
 	Listen    string   `yaml:"listen" flag:"listen" doc:"Default host for listener addresses that give only a port."`
 	Frontends []string `yaml:"frontends" flag:"frontends" doc:"Protocols to serve. Empty: all that have a listener address."`
 	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, and lets frontends relax their defaults."`
+	Chaos     int      `yaml:"chaos" flag:"chaos" min:"0" max:"2147483647" doc:"Seed for a mix of faults on all queues and topics: duplicates, reordering and failed sends. Needs dev and a standalone broker. 0: no faults."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
 	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded when the file changes; a cluster needs broker definitions apply. Empty: everything is allowed."`

@@ -19,6 +19,7 @@ import (
 type ClockStatus struct {
 	Now      int64
 	Offset   time.Duration // how far Now is ahead of the wall clock; 0 within a second
+	Advanced time.Duration // how far Controls.Advance has moved Now in addition
 	Agreed   bool          // most nodes agree on the wall clock
 	GraceEnd int64         // end of the grace period, or 0 if none is in progress; see Options.ExpiryGrace
 }
@@ -28,6 +29,7 @@ func (e *Engine) ClockStatus() ClockStatus {
 	now := e.clock.Now()
 	offset, agreed := e.clock.Offset()
 	s := ClockStatus{Now: now, Offset: time.Duration(offset) * time.Millisecond, Agreed: agreed}
+	s.Advanced = time.Duration(e.clock.Advanced()) * time.Millisecond
 	if end := e.clock.State().GraceEnd; end > now {
 		s.GraceEnd = end
 	}
@@ -47,7 +49,16 @@ func (c *Client) Deadline(since, at int64) int64 {
 func (c *Client) SenderTime() int64 {
 	now := c.engine.clock.Now()
 	offset, _ := c.engine.clock.Offset()
-	return now - max(offset, 0)
+	return now - max(offset, 0) - c.engine.clock.Advanced()
+}
+
+// ExpiryFromSender converts a sender's absolute expiry time, or 0, to [Message.ExpiresAt]. They differ only after
+// [Controls.Advance], which does not move the sender's clock.
+func (c *Client) ExpiryFromSender(at int64) int64 {
+	if at <= 0 {
+		return at
+	}
+	return max(at, at+c.engine.clock.Advanced()) // handles an overflow
 }
 
 // adjustExpiry corrects the expiry time of a message that leaves its queue. Frontends and clients compare it with their

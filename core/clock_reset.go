@@ -27,6 +27,7 @@ var ErrClocksDisagree = errors.New("most nodes must be running and agree on the 
 // the change takes effect when the next engine opens; see MustReopen.
 func (e *Engine) ResetClock() error {
 	s := e.ClockStatus()
+	s.Offset += s.Advanced
 	switch err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); { // rewriting messages needs space
 	case err != nil:
 		return err

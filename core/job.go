@@ -29,7 +29,7 @@ func AllJobs() JobRange { return JobRange{Start: math.MinInt64, End: math.MaxInt
 
 func (r JobRange) includes(e *Engine, j *jobEntry) bool {
 	offset, _ := e.clock.Offset()
-	due := j.due() - offset
+	due := j.due() - offset - e.clock.Advanced()
 	return due >= r.Start && due <= r.End
 }
 

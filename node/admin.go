@@ -52,6 +52,7 @@ func (n *Node) openAdmin() (err error) {
 		Node:          n.describe,
 		Reload:        n.opts.Reload,
 		PlanReload:    n.opts.PlanReload,
+		TestControls:  hasControls(c, n.opts.TestControls),
 		Console:       c.Admin.Console,
 		SetAttributes: n.plugins.Policy().SetAttributes,
 		Access:        c.Admin,
@@ -178,7 +179,7 @@ func (n *Node) describe() (d adminapi.Node, err error) {
 		Users:     n.access.requiresLogin(),
 		Checks:    n.access.checks(),
 	}
-	d.Warnings = append(n.clockWarnings(), n.warnings()...)
+	d.Warnings = slices.Concat(n.controlWarnings(), n.clockWarnings(), n.warnings())
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack
 	}

@@ -19,7 +19,7 @@ import (
 // before [Node.Reload], which does its own validation.
 func Check(l *configs.Loaded, list []plugins.Plugin) error {
 	_, err := configure(l, list, slog.Default())
-	return err
+	return errors.Join(err, l.Locate(checkChaos(l.Config, false)))
 }
 
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginhost.Set, error) {

@@ -129,7 +129,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 // setConfig validates c and makes it the configuration with which the node opens.
 func (n *Node) setConfig(c configs.Config) error {
 	set, err := configure(&configs.Loaded{Config: c}, n.opts.Plugins, n.log)
-	if err != nil {
+	if err = errors.Join(err, checkChaos(c, n.opts.TestControls)); err != nil {
 		return err
 	}
 	n.config = c
@@ -277,6 +277,7 @@ func (n *Node) openPlugins() error {
 		Addrs:        n.allAddrs,
 		Brokers:      n.brokerAddresses,
 		Resetter:     &n.resetter,
+		Controller:   n.controller(),
 	}, pluginhost.Clients{
 		Track:             n.conns.track,
 		Disabled:          n.access.Disabled,
@@ -314,7 +315,7 @@ func (n *Node) serve() {
 // startStandalone starts a term. After a reset, the term takes over the paused frontends.
 func (n *Node) startStandalone(boot core.Boot, paused *pluginhost.Group) error {
 	t, err := n.openTerm(n.ctx, core.Options{
-		Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall,
+		Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall, Controls: n.controlOptions(),
 		LocalCommits: true, CommitDelay: 20 * time.Millisecond, // a wait is also limited to the duration of a commit
 	})
 	if err != nil {

@@ -29,6 +29,8 @@ type Options struct {
 	Version, Revision string
 	// StartNATS is needed by a cluster node; see broker.WithClustering.
 	StartNATS natsapi.StartFunc
+	// TestControls lets a test advance the time and inject faults, as development mode does.
+	TestControls bool
 	// Profiles, if set, serves /debug/pprof/ on the admin listener.
 	Profiles http.Handler
 	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.

@@ -55,6 +55,9 @@ func (r *resetter) Reset(ctx context.Context, p core.Principal) error {
 // SaveBaseline implements plugins.Resetter.
 func (r *resetter) SaveBaseline(ctx context.Context, p core.Principal) error {
 	return r.call(ctx, p, "state.baseline", func() (fatal bool, err error) {
+		if r.node.term.Load().engine.ClockStatus().Advanced != 0 {
+			return false, fmt.Errorf("%w: the time has been advanced; reset the broker first", core.ErrInvalidArgument)
+		}
 		stored, err := r.node.store.db.Load().Snapshot(maxBaselineBytes)
 		if err == nil {
 			r.stored = stored
@@ -67,19 +70,9 @@ func (r *resetter) SaveBaseline(ctx context.Context, p core.Principal) error {
 // call runs f on the goroutine that owns the term. Once f has started, it finishes even if ctx is canceled. The action
 // names it in the audit log.
 func (r *resetter) call(ctx context.Context, p core.Principal, action string, f func() (fatal bool, err error)) error {
-	record := func(kind audit.Kind) {
-		r.node.audit.Record(audit.Entry{
-			Kind:     kind,
-			Protocol: cmp.Or(p.Protocol, "admin"),
-			User:     p.Name,
-			Remote:   p.Remote,
-			Action:   action,
-			Resource: "broker",
-		})
-	}
 	if err := cmp.Or(ctx.Err(), r.authorize(p)); err != nil {
 		if errors.Is(err, core.ErrForbidden) {
-			record(audit.Denied)
+			r.record(audit.Denied, p, action)
 		}
 		return err
 	}
@@ -90,7 +83,7 @@ func (r *resetter) call(ctx context.Context, p core.Principal, action string, f 
 	run := func() error {
 		fatal, err := f()
 		if err == nil || fatal { // a fatal error can follow the deletion
-			record(audit.Changed)
+			r.record(audit.Changed, p, action)
 		}
 		done <- err
 		return errorIf(fatal, err)
@@ -108,6 +101,17 @@ func (r *resetter) call(ctx context.Context, p core.Principal, action string, f 
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+func (r *resetter) record(kind audit.Kind, p core.Principal, action string) {
+	r.node.audit.Record(audit.Entry{
+		Kind:     kind,
+		Protocol: cmp.Or(p.Protocol, "admin"),
+		User:     p.Name,
+		Remote:   p.Remote,
+		Action:   action,
+		Resource: "broker",
+	})
 }
 
 // authorize considers the access rules of every protocol, because a reset deletes the data of all of them.
@@ -166,7 +170,8 @@ func (r *resetter) replaceTerm() error {
 		err = n.store.db.Load().Revert(r.stored, keep, drop)
 	}
 	if err == nil {
-		err = n.startStandalone(core.Boot{LastTime: t.engine.Now(), Clean: true}, paused)
+		clock := t.engine.ClockStatus()
+		err = n.startStandalone(core.Boot{LastTime: clock.Now - clock.Advanced.Milliseconds(), Clean: true}, paused)
 	}
 	if err != nil {
 		paused.Stop()

@@ -44,7 +44,8 @@ type Plugin interface {
 	Init(Host) error
 }
 
-// Host holds the services that a node provides to one plugin. No field is nil, except AllowedHosts and Resetter.
+// Host holds the services that a node provides to one plugin. No field is nil, except AllowedHosts, Resetter and
+// Controller.
 type Host struct {
 	Logger  *slog.Logger
 	Version string // broker version
@@ -99,6 +100,8 @@ type Host struct {
 	Shared *Shared
 	// Resetter resets the node. It is nil if the plugin runs without a node.
 	Resetter Resetter
+	// Controller is nil unless the node is standalone and runs for tests.
+	Controller Controller
 }
 
 // BrokerAddress is the address at which clients reach one listener of a broker.

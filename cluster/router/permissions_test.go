@@ -169,6 +169,8 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"PresenceObserved": func() bool { return !c.PresenceObserved() },
 		"RefusesAtOnce":    func() bool { return !c.RefusesAtOnce("on1") },
 		"ReservedQueue":    func() bool { return !c.ReservedQueue("on0") },
+		"ExpiryFromSender": func() bool { return c.ExpiryFromSender(1) == 1 },
+		"OnAdvance":        func() bool { return c.OnAdvance(nil) != nil },
 		"SenderTime":       func() bool { return c.SenderTime() > 0 },
 		"Site":             func() bool { return c.Site() == "" },
 		"VirtualBindings":  func() bool { return len(c.VirtualBindings("on0")) == 0 },

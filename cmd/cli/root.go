@@ -68,6 +68,7 @@ func newRootCommand(std command.Streams, list []plugins.Plugin) *cobra.Command {
 		messaging.NewReceiveCommand(std),
 		messaging.NewTaskCommand(std),
 		messaging.NewScheduleCommand(std),
+		messaging.NewFaultCommand(std),
 		messaging.NewSNSCommand(std),
 		messaging.NewConnectionCommand(std),
 		messaging.NewSessionCommand(std),

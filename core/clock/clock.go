@@ -68,6 +68,8 @@ type sample struct {
 	floor   int64
 	offset  int64 // see Clock.Offset
 	agreed  bool
+	// advanced is the sum of the calls to Advance. It is also added to the wall clock, so it causes no offset.
+	advanced int64
 	// aheadFrom is valid if offset is positive. Data with a later time was stored while the clock was already ahead.
 	aheadFrom int64
 	state     *State
@@ -131,6 +133,7 @@ func (c *Clock) resample() (*sample, int64) {
 // compare moves the time in s toward the wall clock if most nodes agree on that, and records the remaining offset.
 func (c *Clock) compare(s *sample, elapsed int64) {
 	wall, agreed := c.wall(s.base + elapsed)
+	wall += s.advanced
 	if agreed {
 		c.follow(s, elapsed, wall)
 	} else {
@@ -209,6 +212,20 @@ func (c *Clock) Offset() (offset int64, agreed bool) {
 	s := c.current.Load()
 	return s.offset, s.agreed
 }
+
+// Advance moves the time forward for a test. Unlike a step, it ages all stored data.
+func (c *Clock) Advance(by int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := *c.current.Load()
+	s.base += by
+	s.floor += by
+	s.advanced += by
+	c.current.Store(&s)
+}
+
+// Advanced returns the sum of the calls to Advance.
+func (c *Clock) Advanced() int64 { return c.current.Load().advanced }
 
 // State returns what must be stored with the current time. The caller must not modify it.
 func (c *Clock) State() *State { return c.current.Load().state }

@@ -11,7 +11,8 @@ func (a *backend) getClock(*http.Request) (adminapi.Clock, error) {
 	now := fromMillis(s.Now)
 	return adminapi.Clock{
 		Time:       now,
-		Wall:       now.Add(-s.Offset),
+		Wall:       now.Add(-s.Offset - s.Advanced),
+		Advanced:   adminapi.Duration(s.Advanced),
 		Agreed:     s.Agreed,
 		GraceUntil: fromMillis(s.GraceEnd),
 	}, nil

@@ -88,6 +88,8 @@ func errorTable() []errorMapping {
 		{plugins.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
 		{sso.ErrUnavailable, http.StatusServiceUnavailable, "busy"},
 		{errNoRoute, http.StatusNotFound, "no_route"},
+		{core.ErrNoControls, http.StatusNotFound, "no_route"},
+		{core.ErrNotInMemory, http.StatusConflict, "not_in_memory"},
 		{errNoCluster, http.StatusNotFound, "no_cluster"},
 		{ErrBackupExists, http.StatusConflict, "backup_exists"},
 		{ErrNoBackup, http.StatusNotFound, "no_backup"},

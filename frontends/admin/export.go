@@ -77,9 +77,26 @@ func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 		if p.Status.DueAt > now && p.Status.State != inspect.InFlight && delaysMessages(&q.Config) {
 			m.Delay = adminapi.Duration(min(time.Duration(p.Status.DueAt-now)*time.Millisecond, settings.MaxDelay))
 		}
+		undoAdvance(&m, a.engine.ClockStatus().Advanced)
 		list.Messages[i] = m
 	}
 	return list, err
+}
+
+// undoAdvance converts the times of a message from the advanced time of a test to real time.
+func undoAdvance(m *adminapi.ExportedMessage, by time.Duration) {
+	times := []*time.Time{&m.EnqueuedAt, &m.ExpiresAt}
+	if m.DeadLetter != nil {
+		times = append(times, &m.DeadLetter.At)
+	}
+	if m.Finished != nil {
+		times = append(times, &m.Finished.At)
+	}
+	for _, t := range times {
+		if !t.IsZero() {
+			*t = t.Add(-by)
+		}
+	}
 }
 
 // compactText is like textOrBytes, but also chooses bytes if JSON's escapes could make a line too long to import.
@@ -125,6 +142,7 @@ func (s *Server) importMessages(
 			fail(i+1, err)
 			break
 		}
+		m.ExpiresAt = a.client.ExpiryFromSender(m.ExpiresAt)
 		msgs = append(msgs, m)
 		lines = append(lines, i+1)
 	}

@@ -113,7 +113,7 @@ func (s *Server) publicMonitoringRoutes(metrics http.Handler) []route {
 
 // apiRoutes lists the operations below /api/v1.
 func (s *Server) apiRoutes() []route {
-	return s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.definitionRoutes(), s.nodeRoutes()))
+	return s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.controlRoutes(), s.definitionRoutes(), s.nodeRoutes()))
 }
 
 // engineRoutes lists the routes that need the engine, which runs only on the primary. Other nodes relay these requests

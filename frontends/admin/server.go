@@ -115,6 +115,8 @@ type Options struct {
 	OperatorRoutes map[string]map[string]string
 	// ExplainQueue returns the findings of the plugins; see plugins.QueueExplainer. The function is optional.
 	ExplainQueue func(queue string) []plugins.Finding
+	// TestControls serves the routes that advance the time and inject faults; see core.Controls.
+	TestControls bool
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
 	// Profiles, if set, serves /debug/pprof/ to administrators. This package does not import net/http/pprof, which would

@@ -362,6 +362,13 @@ func dropRecords(ctx context.Context, client *core.Client, names ...string) erro
 // run handles timers until ctx is canceled. It publishes the wills that are due, and deletes the sessions and $share
 // groups that have expired.
 func (s *sessionStore) run(ctx context.Context) {
+	stop := s.client.OnAdvance(func(advance context.Context, now int64) int64 {
+		advance, cancel := context.WithCancel(advance)
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)() // no timer fires after that
+		return s.timers.awaitDue(advance, now)
+	})
+	defer stop()
 	logError(s.log, "loading sessions failed", s.scan(ctx))
 	s.recovered.finishLoading()
 	s.usage.finishLoading()

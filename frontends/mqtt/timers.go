@@ -16,6 +16,9 @@ import (
 // the time must be checked again regularly.
 const maxTimerSleep = time.Minute
 
+// firingPollInterval is how often an advance of the time checks whether the due timers have fired.
+const firingPollInterval = 50 * time.Microsecond
+
 // maxTimerWorkers limits the number of users whose timers run at once.
 const maxTimerWorkers = 16
 
@@ -36,6 +39,8 @@ type timers struct {
 	heap timerHeap
 	// due holds the timers that wait for a worker, by user. A user has an entry while the worker runs.
 	due map[string][]timer
+	// firing counts the timers that have left the heap, and whose jobs have not finished.
+	firing int
 }
 
 func newTimers() *timers {
@@ -105,6 +110,7 @@ func (q *timers) drain(ctx context.Context, user string, fire func(timer)) {
 		q.mu.Unlock()
 		fire(t)
 		q.mu.Lock()
+		q.firing--
 	}
 	delete(q.due, user)
 }
@@ -120,7 +126,25 @@ func (q *timers) pop(now int64) (timer, time.Duration) {
 	if at := q.heap.all[0].at; at > now {
 		return timer{}, min(maxTimerSleep, time.Duration(at-now)*time.Millisecond)
 	}
+	q.firing++
 	return heap.Pop(&q.heap).(timer), 0
+}
+
+// awaitDue is a core.AdvanceFunc. It waits until run has fired the timers that are due.
+func (q *timers) awaitDue(ctx context.Context, now int64) (next int64) {
+	for {
+		wait.Signal(q.wake) // the current sleep is too long
+		q.mu.Lock()
+		next = 0
+		if q.heap.Len() > 0 {
+			next = q.heap.all[0].at
+		}
+		finished := q.firing == 0 && (next == 0 || next > now)
+		q.mu.Unlock()
+		if finished || !wait.For(ctx.Done(), firingPollInterval) {
+			return next
+		}
+	}
 }
 
 type timerHeap struct {

@@ -18,8 +18,8 @@ const (
 	baselinePath = "/_leasemq/state/baseline"
 )
 
-// stateCall is an authenticated request for a method of plugins.Resetter. A reset waits for the running requests, so the gate
-// makes the call after the request's handler has returned.
+// stateCall is an authenticated request for a method of plugins.Resetter or plugins.Controller. A reset waits for the
+// running requests, so the gate makes the call after the request's handler has returned.
 type stateCall struct {
 	action    string
 	method    func(context.Context, core.Principal) error
@@ -32,28 +32,35 @@ type stateCallKey struct{}
 
 func (req *request) isStateCall() bool {
 	path := req.http.Path()
-	return req.http.IsPost() && (string(path) == resetPath || string(path) == baselinePath)
+	resets := req.http.IsPost() && (string(path) == resetPath || string(path) == baselinePath)
+	return resets || req.control() != nil
 }
 
-// acceptStateCall checks an authenticated request for resetPath or baselinePath, and leaves it for the gate.
+// acceptStateCall checks an authenticated request for which isStateCall is true, and leaves it for the gate.
 func (req *request) acceptStateCall() (action string, err error) {
+	if c := req.control(); c != nil {
+		return req.acceptControl(c)
+	}
 	host := &req.server.host
 	if !host.Dev || host.Resetter == nil {
 		return "", fail(faultNotFound, "%s exists only in development mode (--dev).", req.http.Path())
 	}
-	call := stateCall{"Reset", host.Resetter.Reset, req.client.Principal(), req.activity}
 	if string(req.http.Path()) == baselinePath {
-		call.action = "SaveBaseline"
-		call.method = host.Resetter.SaveBaseline
+		return "SaveBaseline", req.leaveForGate("SaveBaseline", host.Resetter.SaveBaseline)
 	}
+	return "Reset", req.leaveForGate("Reset", host.Resetter.Reset)
+}
+
+// leaveForGate makes the gate call the method, unless the request may come from a web page.
+func (req *request) leaveForGate(action string, method func(context.Context, core.Principal) error) error {
 	if req.mayBeFromPage() {
-		return call.action, fail(faultAccessDenied,
-			"A web page cannot reset the broker. From another client, send Content-Type: application/json, "+
+		return fail(faultAccessDenied,
+			"A web page cannot reset or control the broker. From another client, send Content-Type: application/json, "+
 				"and neither Origin nor Referer.")
 	}
-	req.http.SetUserValue(stateCallKey{}, call)
+	req.http.SetUserValue(stateCallKey{}, stateCall{action, method, req.client.Principal(), req.activity})
 	req.http.SetContentType("text/plain; charset=utf-8")
-	return call.action, nil
+	return nil
 }
 
 // mayBeFromPage reports whether a POST may come from a web page of any origin, including an allowed one and the broker's own.
@@ -79,6 +86,8 @@ func (c stateCall) run(ctx context.Context, rc *fasthttp.RequestCtx) {
 		status = fasthttp.StatusForbidden
 	case errors.Is(err, plugins.ErrNoReset):
 		status = fasthttp.StatusNotFound
+	case errors.Is(err, core.ErrNotInMemory):
+		status = fasthttp.StatusConflict
 	case errors.Is(err, core.ErrInvalidArgument):
 		status = fasthttp.StatusBadRequest
 	}

@@ -156,6 +156,7 @@ type Clock struct {
 	Time time.Time `json:"time"` // the broker time, which supplies all stored times
 	// The wall clock. It equals the broker time if they differ by at most a second.
 	Wall       time.Time `json:"wall"`
+	Advanced   Duration  `json:"advanced,omitzero"`    // how far a test has moved the broker time
 	Agreed     bool      `json:"agreed"`               // whether most nodes have that wall-clock time
 	GraceUntil time.Time `json:"grace_until,omitzero"` // end of the grace period after a restore or a gap in time
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/wait"
@@ -23,14 +24,39 @@ const (
 func NewClockCommand(std command.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "clock",
-		Short: "Inspect and correct the broker time",
+		Short: "Inspect, correct or advance the broker time",
 		Long: "The broker time supplies all stored times. It follows the wall clock, but never goes backward by itself.\n" +
 			"In a sharded cluster, a command acts on the shard of the node at --admin.",
 		Args: command.OnlyCommands,
 		RunE: command.Action(command.NeedSubcommand),
 	}
 	c := command.AddClient(cmd)
-	cmd.AddCommand(newClockStatusCommand(std, c), newClockResetCommand(std, c))
+	cmd.AddCommand(newClockStatusCommand(std, c), newClockResetCommand(std, c), newClockAdvanceCommand(std, c))
+	return cmd
+}
+
+func newClockAdvanceCommand(std command.Streams, c *command.Client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "advance DURATION",
+		Short: "Move the broker time forward in a test",
+		Long: "Needs a standalone broker with --dev and --memory. Acts as if the time had passed while no client received\n" +
+			"anything, and returns when everything that was due has happened.",
+		Example: "  broker clock advance 90s",
+		Args:    cobra.ExactArgs(1),
+	}
+	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		var req adminapi.AdvanceRequest
+		if err := req.By.UnmarshalText([]byte(args[0])); err != nil {
+			return command.Fail(command.ExitUsage, err)
+		}
+		var st adminapi.Clock
+		if err := command.Call(cmd.Context(), c, adminapi.AdvanceClock, req, &st); err != nil {
+			return err
+		}
+		command.PrintEscaped(std.Err, "the broker time is %s, %s ahead\n",
+			st.Time.Format(time.RFC3339), configs.DurationText(time.Duration(st.Advanced)))
+		return nil
+	})
 	return cmd
 }
 
@@ -55,7 +81,7 @@ func newClockStatusCommand(std command.Streams, c *command.Client) *cobra.Comman
 		}
 		t := command.Table{Header: []string{"TIME", "WALL", "OFFSET", "AGREED", "GRACE UNTIL"}}
 		t.Add(st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339), offset.String(), yesNo(st.Agreed), grace)
-		inSync := offset.Abs().Milliseconds() <= clock.Tolerance
+		inSync := (offset - time.Duration(st.Advanced)).Abs().Milliseconds() <= clock.Tolerance
 		if err := out.Show(st, t, st.Time.Format(time.RFC3339)); err != nil || inSync {
 			return err
 		}

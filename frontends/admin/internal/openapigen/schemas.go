@@ -12,6 +12,7 @@ import (
 	"github.com/getkin/kin-openapi/openapi3gen"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/internal/status"
@@ -22,6 +23,8 @@ func schemaName(t reflect.Type) string {
 		reflect.TypeFor[access.User]():                            "StoredUser",
 		reflect.TypeFor[adminapi.History[adminapi.NodeSample]]():  "NodeHistory",
 		reflect.TypeFor[adminapi.History[adminapi.QueueSample]](): "QueueHistory",
+		reflect.TypeFor[fault.Rule]():                             "FaultRule",
+		reflect.TypeFor[fault.Status]():                           "Fault",
 		reflect.TypeFor[status.Cluster]():                         "ClusterStatus",
 		reflect.TypeFor[status.Log]():                             "ClusterLog",
 		reflect.TypeFor[status.LogReplica]():                      "ClusterLogReplica",
