@@ -209,6 +209,16 @@ components:
       - user
       - password
       type: object
+    AdvanceRequest:
+      additionalProperties: false
+      description: How far to move the broker time.
+      properties:
+        by:
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
+          type: string
+      required:
+      - by
+      type: object
     Applied:
       description: The result of a change of definitions.
       properties:
@@ -554,6 +564,10 @@ components:
     Clock:
       description: The broker time and the wall clock.
       properties:
+        advanced:
+          description: How far a test has moved the broker time.
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d|w))+)$
+          type: string
         agreed:
           description: Whether most nodes have that wall-clock time.
           type: boolean
@@ -1560,6 +1574,81 @@ components:
       required:
       - messages
       - failures
+      type: object
+    Fault:
+      description: A rule with its counters.
+      properties:
+        count:
+          description: How often the rule fires at most; the default is no limit.
+          type: integer
+        fired:
+          type: integer
+        kind:
+          description: Duplicate, shuffle, refuse or lose-response.
+          type: string
+        matched:
+          description: Operations that the rule could have affected.
+          type: integer
+        queue:
+          description: A name, in which * matches any text.
+          type: string
+        seed:
+          description: The same seed and operations give the same faults.
+          format: int64
+          type: integer
+        share:
+          description: "Of the matching operations: above 0 and up to 1, which is the default."
+          format: double
+          type: number
+        topic:
+          description: "A filter, with the wildcards + and #."
+          type: string
+      required:
+      - kind
+      - matched
+      - fired
+      type: object
+    FaultList:
+      description: All rules, in the order in which they were added.
+      properties:
+        faults:
+          items:
+            $ref: "#/components/schemas/Fault"
+          type: array
+      required:
+      - faults
+      type: object
+    FaultRule:
+      additionalProperties: false
+      description: Rule selects the operations that suffer a fault. Set either the queue or the topic.
+      properties:
+        count:
+          description: How often the rule fires at most; the default is no limit.
+          nullable: true
+          type: integer
+        kind:
+          description: Duplicate, shuffle, refuse or lose-response.
+          type: string
+        queue:
+          description: A name, in which * matches any text.
+          nullable: true
+          type: string
+        seed:
+          description: The same seed and operations give the same faults.
+          format: int64
+          nullable: true
+          type: integer
+        share:
+          description: "Of the matching operations: above 0 and up to 1, which is the default."
+          format: double
+          nullable: true
+          type: number
+        topic:
+          description: "A filter, with the wildcards + and #."
+          nullable: true
+          type: string
+      required:
+      - kind
       type: object
     Finding:
       description: One reason why messages are not moving.
@@ -4842,6 +4931,45 @@ paths:
       tags:
       - cluster
       x-required-role: monitor
+  /api/v1/clock/advance:
+    post:
+      description: The route exists only on a standalone broker in development mode. The store must be in memory. Requires the admin role.
+      operationId: advanceClock
+      requestBody:
+        content:
+          application/json:
+            example:
+              by: 90s
+            schema:
+              $ref: "#/components/schemas/AdvanceRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Clock"
+          description: Everything that was due has happened.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Move the broker time forward in a test
+      tags:
+      - cluster
+      x-required-role: admin
   /api/v1/clock/reset:
     post:
       description: If the times differ, the broker disconnects its clients, corrects the stored times and resumes. Most nodes must agree on the wall clock. Poll /api/v1/clock for the result. Requires the admin role.
@@ -5581,6 +5709,89 @@ paths:
       summary: Estimate what other policies and queue settings would discard
       tags:
       - definitions
+      x-required-role: admin
+  /api/v1/faults:
+    delete:
+      description: The route exists only on a standalone broker in development mode. Requires the admin role.
+      operationId: clearFaults
+      responses:
+        "204":
+          description: The rules were removed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove all injected faults
+      tags:
+      - cluster
+      x-required-role: admin
+    get:
+      description: The route exists only on a standalone broker in development mode. Requires the monitor role.
+      operationId: listFaults
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/FaultList"
+          description: The rules, and how often each has fired.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the injected faults
+      tags:
+      - cluster
+      x-required-role: monitor
+    post:
+      description: The route exists only on a standalone broker in development mode. Requires the admin role.
+      operationId: addFault
+      requestBody:
+        content:
+          application/json:
+            example:
+              count: 1
+              kind: duplicate
+              queue: orders
+            schema:
+              $ref: "#/components/schemas/FaultRule"
+        required: true
+      responses:
+        "204":
+          description: The rule was added.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Inject a fault in a test
+      tags:
+      - cluster
       x-required-role: admin
   /api/v1/history:
     get:
