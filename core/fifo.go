@@ -67,6 +67,9 @@ func (q *queue) nextLocked(o *ReceiveOptions, s *lanes.Search, n int) (lanes.Can
 	if found == lanes.FoundOne {
 		found = q.dispatch.Admit(s, &next) // another subscriber may have precedence
 	}
+	if q.engine.controls != nil && found == lanes.FoundOne {
+		return q.shuffleLocked(o, s, next, n)
+	}
 	if r := q.groupReaderLocked(o); found == lanes.FoundNone && r != nil && o.Groups.continues(n) {
 		return q.dispatch.NextHeld(s, r)
 	}

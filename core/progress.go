@@ -43,7 +43,8 @@ func (q *queue) countSettlementLocked(d *decision, le *lanes.Lease, now int64) {
 	case SettleReject, SettleDeadLetter, SettlePoison, SettleRolledBack:
 		q.flowLocked(now).Fail(flow.Rejected, le.Receiver)
 	case SettleRelease, SettleUnseen:
-		if !isScheduleQueue(q.name) { // its only consumer is the broker, which reports its own failures
+		// The only consumer of a schedule queue is the broker, which reports its own failures.
+		if !isScheduleQueue(q.name) && !d.injected {
 			q.flowLocked(now).Fail(flow.Returned, le.Receiver)
 		}
 	case SettleExtend:

@@ -151,6 +151,7 @@ func openCalls(ctx context.Context, c *core.Client) map[string]func() bool {
 		"Principal":          func() bool { return c.Principal().Name == "ann" },
 		"ReadableSelector":   func() bool { return c.ReadableSelector("#") != nil },
 		"RefusedAsAnonymous": func() bool { return !c.RefusedAsAnonymous() },
+		"SendFaults":         func() bool { return c.SendFaults(core.Target{Queue: "on0"}) == nil },
 		"User":               func() bool { return c.User().Name == "ann" },
 		"WebhookPause":       func() bool { return c.WebhookPause(core.Webhook{User: c.User()}) == "" },
 

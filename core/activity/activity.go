@@ -52,6 +52,7 @@ const (
 	Discarded    Kind = "discarded"
 	NotSelected  Kind = "not-selected" // a topic's message that a selector or filter policy has rejected
 	Copied       Kind = "copied"       // a topic's message whose copy has its own ID; Enqueued follows
+	Fault        Kind = "fault"        // injected by a test; the reason is its kind
 )
 
 // logMessage returns the message of the debug log, or "" if k is not logged.

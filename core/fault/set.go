@@ -71,6 +71,13 @@ func (s *Set) Clear() {
 	s.rules = nil
 }
 
+// Has reports whether a rule of the given kind may still fire anywhere.
+func (s *Set) Has(kind Kind) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.rules, func(r *activeRule) bool { return r.Kind == kind && !r.UsedUp() })
+}
+
 // Applies reports whether a rule may fire for a queue or topic. Either name may be empty.
 func (s *Set) Applies(kind Kind, queue, topic string) bool {
 	s.mu.Lock()

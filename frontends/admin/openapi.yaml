@@ -4424,6 +4424,7 @@ components:
           - discarded
           - not-selected
           - copied
+          - fault
           type: string
         message_id:
           type: string

@@ -311,6 +311,7 @@ func (p *producer) send(in incoming, payload []byte) {
 	case err != nil:
 		done(false, err)
 	default:
+		o.Confirmed = !in.settled
 		c.destinations.Publish(&o, done)
 	}
 }

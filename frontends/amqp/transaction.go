@@ -182,6 +182,7 @@ func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 		c.beginCommit(size)
 		// As outside a transaction, delivery waits for the messages that the commit requeues.
 		held := c.holdLinks(t.acks, func(o outcome) bool { return o.action != core.SettleDelete })
+		t.Confirmed = !in.settled
 		err = t.Commit(t.settlements, func(err error) {
 			c.Lock()
 			held()

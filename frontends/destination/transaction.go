@@ -28,6 +28,9 @@ var ErrTxTooLarge = fmt.Errorf("%w: a transaction is limited to %d operations", 
 // Tx buffers a local transaction's sends until its commit, and enforces the limits on transactions. The frontend keeps
 // the acknowledgements. A Tx is not safe for concurrent use.
 type Tx struct {
+	// Confirmed means that the client waits for the result of the commit, so a test's fault may fail it.
+	Confirmed bool
+
 	conn      *Conn
 	joined    []*Conn   // see Join
 	sends     []*txSend // pointers, because growing a slice of values would hold each message twice
@@ -36,7 +39,8 @@ type Tx struct {
 	memory    int                // memory of the operations
 	reserved  budget.Reservation // reserves that memory in registry.txMemory
 	failure   error
-	submitted bool // the core has taken the commit, and its callback counts the outcome
+	faults    *core.SendFaults // set by Commit
+	submitted bool             // the core has taken the commit, and its callback counts the outcome
 }
 
 // txSend is a buffered message and the connection that sent it.
@@ -158,6 +162,12 @@ func (t *Tx) Commit(settlements Settlements, done func(error)) error {
 	if t.failure != nil {
 		return t.failure
 	}
+	for i := 0; t.Confirmed && t.faults == nil && i < len(t.sends); i++ {
+		t.faults = t.sends[i].from.sendFaults(t.sends[i].Targets)
+	}
+	if err := t.faults.Refuse(); err != nil {
+		return err
+	}
 	err := t.tryCommit(settlements, done)
 	if !isNoQueue(err) {
 		return err
@@ -223,7 +233,8 @@ func (t *Tx) commitWith(
 	}
 	counts := t.conn.conn.Traffic()
 	source := t.conn.conn.Activity()
-	err = tx.CommitAsync(func(_ []core.Published, err error) {
+	faults := t.faults
+	err = tx.CommitAsync(func(out []core.Published, err error) {
 		if err == nil {
 			counts.Add(traffic.Commits, 1)
 			counts.Add(traffic.Acknowledged, settled.acknowledged)
@@ -232,6 +243,10 @@ func (t *Tx) commitWith(
 		} else {
 			counts.Add(traffic.Rollbacks, 1)
 			source.Report(activity.Event{Kind: activity.Rollback, Reason: err.Error()})
+		}
+		// After a failed commit, an OpenWire client would redeliver the acknowledged messages to itself.
+		if settled.acknowledged+settled.rejected == 0 {
+			err = faults.LoseResponse(err, out...)
 		}
 		done(err)
 	})

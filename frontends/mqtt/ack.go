@@ -109,6 +109,8 @@ func (c *conn) settleLater(d inFlight, reason byte) {
 	} else if wire.Failed(reason) {
 		c.Client.Discards().Add(discard.Rejected, s.queue, 1)
 		settlement.Cause = discard.Rejected.String()
+	} else {
+		settlement.AllowDuplicate() // only QoS 1 ends here without a failure
 	}
 	if len(s.acked) == 0 {
 		c.unsettled = append(c.unsettled, s)

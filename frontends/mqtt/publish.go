@@ -116,6 +116,14 @@ type publishRequest struct {
 	counted bool // an earlier attempt has counted toward the user's publish rate
 }
 
+// target returns the destination of the request's message m.
+func (r *publishRequest) target(m *core.TopicPublish) core.Target {
+	if r.queue != "" {
+		return core.Target{Queue: r.queue}
+	}
+	return core.Target{Topic: m.Topic}
+}
+
 // noteRefusal records that an attempt has failed with err.
 func (r *publishRequest) noteRefusal(err error) {
 	r.counted = r.counted || !errors.Is(err, quota.ErrRate)
@@ -267,22 +275,29 @@ func (c *conn) flushQoS0() (err error) {
 func (c *conn) publishReliable(ticket uint64, r publishRequest, m *core.TopicPublish) error {
 	qos := r.qos
 	id := r.id
-	switch {
-	case r.queue == "" && reservedTopic(m.Topic):
+	if r.queue == "" && reservedTopic(m.Topic) {
 		return errReservedTopic
+	}
+	faults := c.Client.SendFaults(r.target(m))
+	if c.version == wire.V5 { // MQTT 3 cannot report a refusal
+		if err := faults.Refuse(); err != nil {
+			return err
+		}
+	}
+	switch {
 	case r.counted || c.storesID(qos):
-		return c.commitPublish(ticket, r, m)
+		return c.commitPublish(ticket, r, m, faults)
 	case r.queue == "":
 		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
-			c.published(ticket, qos, id, results, err)
+			c.published(ticket, qos, id, results, faults.LoseResponse(err))
 		})
 	case c.version != wire.V5 && !c.Client.RefusesAtOnce(r.queue):
 		// A publish can only wait for room if its refusal is known before the next one starts. Unlike PublishAsync, a
 		// transaction waits until the other shard has accepted it.
-		return c.commitPublish(ticket, r, m)
+		return c.commitPublish(ticket, r, m, faults)
 	}
-	return c.Client.PublishAsync(r.queue, m.Messages, func(_ []core.Published, err error) {
-		c.published(ticket, qos, id, nil, err)
+	return c.Client.PublishAsync(r.queue, m.Messages, func(out []core.Published, err error) {
+		c.published(ticket, qos, id, nil, faults.LoseResponse(err, out...))
 	})
 }
 
@@ -291,7 +306,7 @@ func (c *conn) publishReliable(ticket uint64, r publishRequest, m *core.TopicPub
 func (c *conn) storesID(qos byte) bool { return qos == 2 && c.session.persistent }
 
 // commitPublish is like publishReliable, but uses a transaction.
-func (c *conn) commitPublish(ticket uint64, r publishRequest, m *core.TopicPublish) (err error) {
+func (c *conn) commitPublish(ticket uint64, r publishRequest, m *core.TopicPublish, faults *core.SendFaults) (err error) {
 	qos := r.qos
 	id := r.id
 	tx := c.Client.Begin()
@@ -309,7 +324,9 @@ func (c *conn) commitPublish(ticket uint64, r publishRequest, m *core.TopicPubli
 	if err != nil {
 		return err
 	}
-	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })
+	return tx.CommitAsync(func(out []core.Published, err error) {
+		c.published(ticket, qos, id, tx.Topics(), faults.LoseResponse(err, out...))
+	})
 }
 
 // published is called with the result of committing a client's QoS 1 or 2 message.

@@ -198,6 +198,7 @@ func (c *conn) send(m *wire.Message, skipped error) {
 			o.Producer = id.ProducerID.String()
 			o.Sequence = id.ProducerSequenceID
 		}
+		o.Confirmed = m.ResponseRequired
 		c.destinations.Publish(&o, done)
 	}
 }

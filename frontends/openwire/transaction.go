@@ -72,6 +72,7 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 func (c *conn) commit(h wire.Header, t *transaction) error {
 	size := t.Bytes()
 	c.beginCommit(size)
+	t.Confirmed = h.ResponseRequired
 	if err := t.Commit(t.settlements, func(err error) { c.endCommit(h, size, err) }); err != nil {
 		c.endCommit(wire.Header{}, size, nil)
 		if errors.Is(err, core.ErrReceiptExpired) {

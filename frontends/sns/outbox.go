@@ -250,7 +250,9 @@ func (r *outboxRunner) attempt(
 			}
 			r.attempts.WithLabelValues(outcomeDelivered).Inc()
 			r.noteSuccess(sub)
-			return core.Settlement{Receipt: d.Receipt}
+			acknowledgement := core.Settlement{Receipt: d.Receipt}
+			acknowledgement.AllowDuplicate()
+			return acknowledgement
 		case ctx.Err() != nil:
 			return core.Settlement{Receipt: d.Receipt, Action: core.SettleUnseen}
 		case p.failed():

@@ -88,11 +88,18 @@ func publish(r *request) (err error) {
 	if e.size > s.maxBytes {
 		return invalid("Message too long")
 	}
+	faults := r.caller.SendFaults(core.Target{Topic: prefix + s.Name})
+	if err := faults.Refuse(); err != nil {
+		return err
+	}
 	if err := r.send(s, []*entry{&e}); err != nil {
 		return err
 	}
 	if e.failure != nil {
 		return e.failure
+	}
+	if err := faults.LoseResponse(nil, core.Published{ID: e.message.ID}); err != nil {
+		return err
 	}
 	r.writeSent(&e)
 	return nil
@@ -131,7 +138,7 @@ func publishBatch(r *request) (err error) {
 		return fail(http.StatusBadRequest, "BatchRequestTooLong",
 			"The length of all the messages put together is more than the limit.")
 	}
-	if err := r.sendBatch(s, entries); err != nil {
+	if err := r.sendBatchWithFaults(s, entries); err != nil {
 		return err
 	}
 	var failed awswire.XML
@@ -177,6 +184,38 @@ func checkBatch(items []params) error {
 				"The Id of a batch entry in the batch request contains an impermissible character: %s", id)
 		case slices.ContainsFunc(items[:i], func(other params) bool { return other["Id"] == id }):
 			return refuse("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
+		}
+	}
+	return nil
+}
+
+// sendBatchWithFaults calls sendBatch, and lets a test's faults fail single entries.
+func (r *request) sendBatchWithFaults(t *topicSettings, entries []*entry) error {
+	faults := r.caller.SendFaults(core.Target{Topic: prefix + t.Name})
+	if faults == nil {
+		return r.sendBatch(t, entries)
+	}
+	msgs := make([]core.Message, len(entries))
+	for i, e := range entries {
+		msgs[i] = e.message
+	}
+	var accepted []*entry
+	for i, err := range faults.RefuseEntries(msgs) {
+		if err != nil {
+			entries[i].failure = &failure{http.StatusServiceUnavailable, "ServiceUnavailable", err.Error()}
+		} else {
+			accepted = append(accepted, entries[i])
+		}
+	}
+	if err := r.sendBatch(t, accepted); err != nil {
+		return err
+	}
+	for _, e := range accepted {
+		if e.failure != nil {
+			continue
+		}
+		if err := faults.LoseResponse(nil, core.Published{ID: e.message.ID}); err != nil {
+			e.failure = &failure{http.StatusInternalServerError, "InternalError", err.Error()}
 		}
 	}
 	return nil

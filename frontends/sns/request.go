@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/internal/awswire"
 )
@@ -230,6 +231,8 @@ func asFailure(err error) *failure {
 		return f
 	case is(core.ErrForbidden):
 		return &failure{http.StatusForbidden, "AuthorizationError", err.Error()}
+	case is(quota.ErrRate) && is(fault.ErrInjected): // unlike Throttled, every SDK retries this code
+		return &failure{http.StatusTooManyRequests, "Throttling", err.Error()}
 	case is(quota.ErrRate):
 		return &failure{http.StatusTooManyRequests, "Throttled", err.Error()}
 	case is(core.ErrTooLarge, core.ErrRejected, core.ErrCrossShard, core.ErrInvalidArgument, core.ErrInvalidName,

@@ -58,8 +58,12 @@ func sendMessage(req *request) (err error) {
 	if err != nil {
 		return err
 	}
+	faults := req.client.SendFaults(core.Target{Queue: q.Name})
+	if err := faults.Refuse(); err != nil {
+		return err
+	}
 	req.published, err = req.client.messages.Publish(uncancelable(), q.Name, req.messages, req.published[:0])
-	if err != nil {
+	if err := faults.LoseResponse(err, req.published...); err != nil {
 		return err
 	}
 	req.response.open("SendMessage")
@@ -122,6 +126,12 @@ func sendMessageBatch(req *request) (err error) {
 // In SQS, each entry of a batch succeeds or fails on its own. The core, however, fails the whole batch if an
 // interceptor plugin rejects one message. publishBatch then marks the rejected entry as failed and retries the rest.
 func (req *request) publishBatch(queue string) (err error) {
+	faults := req.client.SendFaults(core.Target{Queue: queue})
+	for i, err := range slices.Backward(faults.RefuseEntries(req.messages)) {
+		if err != nil {
+			req.failMessage(i, err)
+		}
+	}
 	for len(req.messages) > 0 {
 		req.published, req.errs, err = req.client.messages.PublishEach(uncancelable(),
 			queue, req.messages, req.published[:0], req.errs[:0])
@@ -132,22 +142,31 @@ func (req *request) publishBatch(queue string) (err error) {
 		if !errors.Is(err, core.ErrRejected) || !errors.As(err, &rejected) {
 			return err
 		}
-		req.messages = slices.Delete(req.messages, rejected.Index, rejected.Index+1)
-		for i := range req.results {
-			switch r := &req.results[i]; {
-			case r.index > rejected.Index:
-				r.index--
-			case r.index == rejected.Index && r.failure == nil:
-				r.failure = asFailure(err)
-			}
-		}
+		req.failMessage(rejected.Index, err)
 	}
 	for i := range req.results {
-		if r := &req.results[i]; r.failure == nil && req.errs[r.index] != nil {
-			r.failure = asFailure(req.errs[r.index])
+		r := &req.results[i]
+		if r.failure != nil {
+			continue
+		}
+		if err := faults.LoseResponse(req.errs[r.index], req.published[r.index]); err != nil {
+			r.failure = asFailure(err)
 		}
 	}
 	return nil
+}
+
+// failMessage removes the message at an index of req.messages, and records err as the failure of its entry.
+func (req *request) failMessage(index int, err error) {
+	req.messages = slices.Delete(req.messages, index, index+1)
+	for i := range req.results {
+		switch r := &req.results[i]; {
+		case r.index > index:
+			r.index--
+		case r.index == index && r.failure == nil:
+			r.failure = asFailure(err)
+		}
+	}
 }
 
 // addEntry validates the batch entry at index i and appends its message to req.messages.

@@ -100,6 +100,7 @@ func (req *request) settle(queue string) (err error) {
 // settlement validates a request entry and converts it to a core.Settlement.
 func settlement(e *entry, do core.SettleAction) (core.Settlement, error) {
 	s := core.Settlement{Handle: e.handle.view(), Action: do}
+	s.AllowDuplicate()
 	if do == core.SettleExtend {
 		switch v := e.visibility; {
 		case !v.isSet():

@@ -182,7 +182,11 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	c.Unlock()
 
 	c.Traffic().Settled(action == core.SettleDelete, len(batch))
-	c.settleFor(replyNumber, s.Queue, batch, f.Get("receipt") == "", settled)
+	unconfirmed := f.Get("receipt") == "" // a RECEIPT would promise that the messages never come again
+	for i := 0; unconfirmed && i < len(batch); i++ {
+		batch[i].AllowDuplicate()
+	}
+	c.settleFor(replyNumber, s.Queue, batch, unconfirmed, settled)
 	return nil
 }
 

@@ -207,7 +207,9 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	if target, err := t.EnsureQueues(); err != nil {
 		return coreFault(err, target.Label)
 	}
-	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: t.Bytes()})
+	receipt := f.Get("receipt")
+	t.Confirmed = receipt != ""
+	n := c.reserveReply(reply{receipt: receipt, size: t.Bytes()})
 	err := t.Commit(t.settlements, func(err error) {
 		c.completeReply(n, coreFault(err, ""))
 		t.freeCredit()

@@ -49,6 +49,7 @@ func (b *batch) settlements(o outcome) []core.Settlement {
 			}
 		default:
 			all[i] = core.Settlement{Receipt: l.receipt, Action: core.SettleDelete}
+			all[i].AllowDuplicate()
 		}
 	}
 	return all

@@ -159,6 +159,21 @@ func (dp *Dispatcher) nextBehind(s *Search, l *Lane) (Candidate, FindResult) {
 	return dp.lanes.NextInWindow(dp.lanes.Tail)
 }
 
+// maxOvertakers is how many messages may overtake another in a test, so that none starves.
+const maxOvertakers = 9
+
+// Overtakers returns the cached messages that a test may deliver before the first one in the window of the tail lane,
+// which must not be empty. Those that have already overtaken it have left holes, and so count toward the limit.
+func (ls *Set) Overtakers() (later []Candidate) {
+	w := &ls.Tail.Window
+	for _, e := range w.Buf[w.Head+1 : min(w.Head+1+maxOvertakers, len(w.Buf))] {
+		if e.Record != nil && e.Seq <= ls.DurableTail {
+			later = append(later, Candidate{Lane: ls.Tail, Index: -1, Entry: e, inner: true})
+		}
+	}
+	return later
+}
+
 // nextInRing returns the next message from the first lane in the ring, the round-robin list of lanes. If that lane has
 // nothing to deliver, nextInRing removes it from the ring and tries the next lane.
 func (dp *Dispatcher) nextInRing(now int64) (Candidate, FindResult) {

@@ -95,7 +95,8 @@ func newQueueTraceCommand(std command.Streams, c *command.Client) *cobra.Command
 		Short: "Follow the messages that pass through a queue",
 		Long: "Prints each message's ID as it is enqueued, delivered, acknowledged, returned, dead-lettered, moved or\n" +
 			"discarded, with the client and protocol. The trace consumes nothing, and shows no bodies or headers.\n" +
-			"It also shows the messages of topics that the queue's selector or filter policy rejects.\n" +
+			"It also shows the messages of topics that the queue's selector or filter policy rejects,\n" +
+			"and the faults that a test injects.\n" +
 			"It covers all shards, and continues after a failover. Requires the operator role.\n\n" +
 			"A settlement shows a sequence number instead of the ID if the trace has not seen the delivery recently.\n" +
 			"Purges, and drops from queues that are only in memory, appear as counts. If the output is too slow,\n" +

@@ -218,7 +218,7 @@ components:
         kind:
           enum: [login, login_failed, subscribe, unsubscribe, refused, disconnect, publish, deliver, acknowledge,
             extend, release, reject, commit, rollback, request,
-            enqueued, delivered, acknowledged, returned, dead-lettered, moved, discarded, not-selected, copied]
+            enqueued, delivered, acknowledged, returned, dead-lettered, moved, discarded, not-selected, copied, fault]
         topic: {description: Topic or topic filter.}
         sequence: {description: A number that is the same in a delivery and in its settlement.}
         bytes: {description: Size of the body.}
