@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -152,8 +153,11 @@ func (a *advancer) pass(ctx context.Context, total int64) error {
 			sweepAt = min(sweepAt+between, total)
 		}
 		next, err := a.finishDue(ctx)
-		if err != nil || passed == total {
+		if err != nil {
 			return err
+		}
+		if passed == total {
+			return a.finishLeases(ctx, next)
 		}
 		if stops == maxAdvanceStops+advanceSweeps {
 			return fmt.Errorf("%w: an advance can span at most %d deadlines", ErrInvalidArgument, maxAdvanceStops)
@@ -165,6 +169,21 @@ func (a *advancer) pass(ctx context.Context, total int64) error {
 		clk.Advance(by)
 		passed += by
 	}
+}
+
+// finishLeases ends the leases that have just timed out, given the next deadline. A queue notices that up to a tick late, but
+// a test that advances by exactly the visibility timeout expects its message back.
+func (a *advancer) finishLeases(ctx context.Context, next int64) error {
+	clk := a.engine.clock
+	tickEnd := (clk.Now()/lanes.LeaseTickMS + 1) * lanes.LeaseTickMS
+	if next == 0 || next > tickEnd {
+		return nil
+	}
+	for clk.Now() < tickEnd {
+		time.Sleep(time.Millisecond)
+	}
+	_, err := a.finishDue(ctx)
+	return err
 }
 
 // sweep starts to remove the messages whose retention has ended.
