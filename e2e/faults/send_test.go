@@ -212,6 +212,25 @@ func TestFailoverResendIsStoredOnce(t *testing.T) {
 	f.wantFired(1)
 }
 
+func TestPipelinedSTOMPSendsDoNotOvertakeARefusedOne(t *testing.T) {
+	t.Parallel()
+	f := start(t)
+	f.must(f.AddFault(fault.Rule{Kind: fault.Refuse, Queue: "q", Count: 1}))
+	c := f.stomp()
+	f.must(c.Write(
+		harness.EncodeSTOMP("SEND", "1", "destination", "/queue/q", "receipt", "1"),
+		harness.EncodeSTOMP("SEND", "2", "destination", "/queue/q", "receipt", "2"),
+	))
+	if got, err := c.Read(); err == nil {
+		t.Fatalf("got %+v, want an ERROR", got)
+	}
+	retry := f.stomp()
+	retry.Must(t, "SEND", "1", "destination", "/queue/q")
+	retry.Must(t, "SEND", "2", "destination", "/queue/q")
+	f.wantBodies("q", "1", "2")
+	f.wantFired(1)
+}
+
 func TestTransactionWithAcknowledgementsKeepsItsResponse(t *testing.T) {
 	t.Parallel()
 	f := start(t)
