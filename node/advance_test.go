@@ -137,12 +137,12 @@ func TestAdvanceEndsEveryPeriod(t *testing.T) {
 
 func TestAdvanceRunsAScheduleEachTime(t *testing.T) {
 	n := runForAdvance(t, "{hourly: {}, often: {}}")
+	halfPast := time.Now().Truncate(time.Hour).Add(90 * time.Minute)
+	noError(t, n.Advance(time.Until(halfPast)))
 	putSchedule(t, n, core.Schedule{Name: "hourly", Queue: "hourly", Cron: "0 * * * *"})
 	putSchedule(t, n, core.Schedule{Name: "often", Queue: "often", Period: time.Minute, Repeats: -1})
-	before := readClock(t, n).Time
 	noError(t, n.Advance(3*time.Hour))
-	after := readClock(t, n).Time // real time passes too
-	wantMessages(t, n, "hourly", int64(after.Truncate(time.Hour).Sub(before.Truncate(time.Hour))/time.Hour))
+	wantMessages(t, n, "hourly", 3)
 	wantMessages(t, n, "often", 180)
 }
 

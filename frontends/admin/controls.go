@@ -9,11 +9,15 @@ import (
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
+// advanceTimeout is far above the half minute that the longest advance takes on a small machine.
+const advanceTimeout = 10 * time.Minute
+
 // controlRoutes lists the routes with which a test advances the time and injects faults.
 func (s *Server) controlRoutes() []route {
 	forTests := around(s.api, s.requireControls)
+	longForTests := around(around(s.api, allowLongAdvance), s.requireControls)
 	return []route{
-		withBody(forTests, adminapi.AdvanceClock, maxSettingsBytes, (*backend).advanceClock),
+		withBody(longForTests, adminapi.AdvanceClock, maxSettingsBytes, (*backend).advanceClock),
 		noBody(forTests, adminapi.ListFaults, (*backend).listFaults),
 		withRawBody(forTests, adminapi.AddFault, maxSettingsBytes, (*backend).addFault),
 		noBody(forTests, adminapi.ClearFaults, (*backend).clearFaults),
@@ -27,6 +31,13 @@ func (s *Server) requireControls(next http.Handler) http.Handler {
 			s.respond(w, r, 0, nil, core.ErrNoControls)
 			return
 		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func allowLongAdvance(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = extendDeadlines(w, advanceTimeout) // if this fails, the usual deadlines apply
 		next.ServeHTTP(w, r)
 	})
 }

@@ -78,6 +78,7 @@ func (req *request) mayBeFromPage() bool {
 // run makes the call. If it fails, run replaces the successful response.
 func (c stateCall) run(ctx context.Context, rc *fasthttp.RequestCtx) {
 	err := c.method(ctx, c.principal)
+	_ = rc.SetWriteDeadline(time.Now().Add(writeTimeout)) // an advance may have outlasted the previous deadline
 	status := fasthttp.StatusServiceUnavailable
 	switch {
 	case err == nil:
