@@ -190,6 +190,21 @@ run_scripts() {
 	done
 }
 
+# faults CURL_ARGUMENT... calls the broker's route for injected faults.
+faults() { curl -fs --noproxy '*' --max-time 10 -H 'Content-Type: application/json' "$@" "$endpoint/_leasemq/faults"; }
+
+# run_scripts_without_faults STAGE suspends the rules of BROKER_CHAOS, because scripts do not expect a send to fail.
+run_scripts_without_faults() {
+	[[ ${scripts[*]} == *"$1 /"* ]] || return 0
+	local rule rules
+	mapfile -t rules < <(faults | jq -c '.faults[] | del(.matched, .fired)')
+	((${#rules[@]} == 0)) || faults -o /dev/null -X DELETE
+	run_scripts "$1"
+	for rule in "${rules[@]}"; do
+		faults -o /dev/null -d "$rule" || log "ERROR: cannot restore the fault $rule"
+	done
+}
+
 run_broker() {
 	[[ $AWS_ENDPOINT_URL == "$endpoint" ]] && unset AWS_ENDPOINT_URL # would point a bridge to AWS at the broker itself
 	if [[ -z $BROKER_STORAGE_DIR$BROKER_CONFIG && ! ${broker_flags[*]} =~ --data|--config|storage\.dir ]]; then
@@ -206,7 +221,7 @@ initialize() {
 	until [[ -e $run_dir/ports.json ]]; do
 		sleep 0.01
 	done
-	run_scripts READY
+	run_scripts_without_faults READY
 	if [[ ${scripts[*]} == *'READY /'* ]]; then
 		curl -fsS --noproxy '*' -o /dev/null -X POST "$endpoint/_leasemq/state/baseline" ||
 			log "cannot save the state; a reset will remove what the init scripts created"
@@ -221,7 +236,7 @@ stop() {
 	[[ $broker_pid ]] || exit 0
 	trap 'kill -KILL $broker_pid; exit 1' TERM INT
 	kill "$init_pid" 2>/dev/null
-	run_scripts SHUTDOWN
+	run_scripts_without_faults SHUTDOWN
 	record SHUTDOWN
 	kill "$broker_pid"
 	wait "$broker_pid"

@@ -197,6 +197,15 @@ func TestDevImage(t *testing.T) {
 		c.sh("localstack wait -t 60 && cat /tmp/runs && curl -fs -H Host:aws.example.org localhost:4567/?Action=ListQueues", "run\nrun\n", "/kept")
 	})
 
+	t.Run("injects faults from a seed, except into scripts", func(t *testing.T) {
+		const seeds = `curl -fs localhost:4566/_leasemq/faults | jq -j '"seeds: ", ([.faults[].seed] | unique | tojson)'`
+		c := im.run(t, map[string]string{hooks + "ready.d/a.sh": seeds}, "-e", "BROKER_CHAOS=7", "leasemq-dev")
+		c.awaitLog("seeds: []", ready)
+		c.sh(seeds, "seeds: [7]")
+		c.sh("curl -fs -X DELETE localhost:4566/_leasemq/faults && curl -fs -X POST localhost:4566/_localstack/state/reset")
+		c.sh(seeds, "seeds: [7]")
+	})
+
 	t.Run("reads ElasticMQ's file and arguments", func(t *testing.T) {
 		files := map[string]string{
 			"/opt/elasticmq.conf": "queues { standard {} }\nmessages-storage {\n  enabled = true\n}",
