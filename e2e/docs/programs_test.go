@@ -25,17 +25,25 @@ func TestExampleProgramsRun(t *testing.T) {
 	for _, name := range []string{"sqs-worker", "devices", "go-test"} {
 		t.Run(name, func(t *testing.T) {
 			_, blocks := parsePage(t, "docs/examples/"+name+"/README.md")
-			out, err := exampleCommand(t, blocks[0].code).CombinedOutput()
-			if err != nil {
-				t.Fatalf("%v\n%s", err, out)
-			}
-			for want := range strings.Lines(blocks[1].code) {
-				if !strings.Contains(string(out), strings.TrimSpace(want)) {
-					t.Errorf("output does not contain %q:\n%s", want, out)
-				}
-			}
+			expectOutput(t, exampleCommand(t, blocks[0].code), blocks[1].code)
 		})
 	}
+}
+
+// expectOutput runs a command, which must succeed and print each of the lines. It returns the output.
+func expectOutput(t *testing.T, cmd *exec.Cmd, lines string) string {
+	t.Helper()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("%s: %v\n%s", cmd, err, out)
+		return string(out)
+	}
+	for want := range strings.Lines(lines) {
+		if !strings.Contains(string(out), strings.TrimSpace(want)) {
+			t.Errorf("%s: output does not contain %q:\n%s", cmd, want, out)
+		}
+	}
+	return string(out)
 }
 
 func TestBrowserExampleRuns(t *testing.T) {
@@ -73,11 +81,16 @@ func TestBrowserExampleRuns(t *testing.T) {
 	}
 }
 
-// exampleCommand prepares an example's command, which the index must list too. Its processes end with the test.
+// exampleCommand prepares an example's command, which the index must list too.
 func exampleCommand(t *testing.T, command string) *exec.Cmd {
 	if !strings.Contains(readFile(t, "docs/examples/README.md"), "`"+strings.TrimSpace(command)+"`") {
 		t.Errorf("the index of examples does not list %q", command)
 	}
+	return shellCommand(t, command)
+}
+
+// shellCommand prepares a command for the root of the repository. Its processes end with the test.
+func shellCommand(t *testing.T, command string) *exec.Cmd {
 	ctx, cancel := context.WithTimeout(t.Context(), exampleTimeout)
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, "sh", "-c", command)

@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"flag"
 	"log"
 	"log/slog"
 	"sync"
@@ -14,15 +15,19 @@ import (
 )
 
 func main() {
+	chaos := flag.String("chaos", "0", "`seed` for duplicates, reordering and failed sends; 0 means none")
+	flag.Parse()
 	slog.SetLogLoggerLevel(slog.LevelError) // keep the broker quiet
-	if err := run(context.Background()); err != nil {
+	if err := run(context.Background(), *chaos); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
+func run(ctx context.Context, chaos string) error {
 	node, err := broker.Run(ctx,
-		broker.Set("queues", `{readings: {}, commands: {publish_topic: "devices/{device}/down"}}`),
+		broker.TestControls(),
+		broker.Set("chaos", chaos),
+		broker.Set("queues", `{readings: {visibility_timeout: 10s}, commands: {publish_topic: "devices/{device}/down"}}`),
 		broker.Set("topics.bindings", `[{filter: devices/+/up, queue: readings}]`),
 	)
 	if err != nil {

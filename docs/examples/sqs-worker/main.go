@@ -4,12 +4,14 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log"
 	"log/slog"
 	"sync"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
@@ -18,14 +20,16 @@ import (
 )
 
 func main() {
+	chaos := flag.String("chaos", "0", "`seed` for duplicates, reordering and failed sends; 0 means none")
+	flag.Parse()
 	slog.SetLogLoggerLevel(slog.LevelError) // keep the broker quiet
-	if err := run(context.Background()); err != nil {
+	if err := run(context.Background(), *chaos); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
-	node, err := broker.Run(ctx)
+func run(ctx context.Context, chaos string) error {
+	node, err := broker.Run(ctx, broker.TestControls(), broker.Set("chaos", chaos))
 	if err != nil {
 		return err
 	}
@@ -41,7 +45,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	for _, order := range []string{"order-1", "order-2", "order-3"} {
-		if _, err := client.SendMessage(ctx, &sqs.SendMessageInput{QueueUrl: ordersURL, MessageBody: &order}); err != nil {
+		if err := send(ctx, client, ordersURL, order); err != nil {
 			return err
 		}
 	}
@@ -50,7 +54,7 @@ func run(ctx context.Context) error {
 	defer workers.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	workers.Go(func() { worker{client: client, queueURL: ordersURL, handle: charge}.run(ctx) })
+	workers.Go(func() { worker{client: client, queueURL: ordersURL, handle: payments{}.charge}.run(ctx) })
 
 	for {
 		dead, err := client.ReceiveMessage(ctx, &sqs.ReceiveMessageInput{QueueUrl: deadURL, WaitTimeSeconds: 20})
@@ -64,14 +68,32 @@ func run(ctx context.Context) error {
 	}
 }
 
-// charge stands for your application's work.
-func charge(order string, attempt int) error {
+// send keeps trying after the SDK has given up on a temporary error. Any retry can store the order twice.
+func send(ctx context.Context, client *sqs.Client, queueURL *string, order string) error {
+	for {
+		_, err := client.SendMessage(ctx, &sqs.SendMessageInput{QueueUrl: queueURL, MessageBody: &order})
+		if _, temporary := errors.AsType[*retry.MaxAttemptsError](err); !temporary {
+			return err
+		}
+		log.Print(err)
+	}
+}
+
+// payments records which orders have been charged. It stands for your database.
+type payments map[string]bool
+
+// charge stands for your application's work, which must be safe to repeat.
+func (p payments) charge(order string, attempt int) error {
 	switch {
+	case p[order]:
+		return nil // a duplicate
 	case order == "order-2" && attempt == 1:
 		return errors.New("payment service unavailable")
 	case order == "order-3":
 		return errors.New("card declined")
 	}
+	p[order] = true
+	fmt.Printf("%s: charged\n", order)
 	return nil
 }
 
