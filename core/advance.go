@@ -160,7 +160,8 @@ func (a *advancer) pass(ctx context.Context, total int64) error {
 			return a.finishLeases(ctx, next)
 		}
 		if stops == maxAdvanceStops+advanceSweeps {
-			return fmt.Errorf("%w: an advance can span at most %d deadlines", ErrInvalidArgument, maxAdvanceStops)
+			return fmt.Errorf("%w: an advance can span at most %d deadlines, so use smaller steps",
+				ErrInvalidArgument, maxAdvanceStops)
 		}
 		by := sweepAt - passed
 		if next != 0 {
@@ -201,7 +202,7 @@ func (a *advancer) sweep(ctx context.Context) error {
 
 func (a *advancer) checkRunning(ctx context.Context) error {
 	if a.engine.life.IsDraining() {
-		return ErrDraining
+		return fmt.Errorf("a reset or shutdown has interrupted the advance: %w", ErrDraining)
 	}
 	return cmp.Or(context.Cause(ctx), a.engine.life.CheckServing())
 }
@@ -219,11 +220,11 @@ func (a *advancer) finishDue(ctx context.Context) (next int64, _ error) {
 		if err := a.checkRunning(ctx); err != nil {
 			return 0, err
 		}
-		nextIdle, err := e.idle.checkOnce(now)
-		if err != nil {
+		// Idle checks are no deadlines, because those of a queue that is kept can repeat without end.
+		if err := e.idle.checkOnce(now); err != nil {
 			return 0, err
 		}
-		next = clock.Earliest(nextIdle, a.finishFrontends(ctx, now))
+		next = a.finishFrontends(ctx, now)
 		busy := e.schedule.isBusy()
 		e.seq.Flush()
 		for _, q := range e.queues.all() {

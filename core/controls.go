@@ -62,7 +62,7 @@ func (c *Controls) AddFault(r fault.Rule) error {
 	if err := c.faults.Add(r); err != nil {
 		return err
 	}
-	c.engine.life.Log.Warn("fault added", "kind", r.Kind, "queue", r.Queue, "topic", r.Topic)
+	c.engine.life.Log.Warn("fault added", "rule", fmt.Sprintf("%+v", r))
 	return nil
 }
 

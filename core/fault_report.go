@@ -1,6 +1,8 @@
 package core
 
 import (
+	"slices"
+
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/core/inspect"
@@ -12,6 +14,7 @@ import (
 func (c *Controls) reportFault(kind fault.Kind, at Target, id MessageID, by *inspect.Client) {
 	event := newTraceEvent(activity.Fault, at.Queue, by)
 	event.Reason = string(kind)
+	event.Topic = at.Topic
 	fields := []any{"kind", event.Reason}
 	if at.Queue != "" {
 		fields = append(fields, "queue", at.Queue)
@@ -24,7 +27,21 @@ func (c *Controls) reportFault(kind fault.Kind, at Target, id MessageID, by *ins
 		fields = append(fields, "message_id", event.MessageID)
 	}
 	c.engine.life.Log.Info("fault injected", fields...)
-	if c.engine.activity.Admit(at.Queue) {
-		c.engine.activity.ReportQueue(event)
+	for _, event.Queue = range c.tracedQueues(at) {
+		if c.engine.activity.Admit(event.Queue) {
+			c.engine.activity.ReportQueue(event)
+		}
 	}
+}
+
+// tracedQueues returns the queues whose traces may show a fault. For a send to a topic, they are its subscribers.
+func (c *Controls) tracedQueues(at Target) (names []string) {
+	if at.Queue != "" || !c.engine.activity.Active() {
+		return []string{at.Queue}
+	}
+	for _, b := range c.engine.matchingBindings(nil, &TopicPublish{Topic: at.Topic}, nil) {
+		names = append(names, b.Queue)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }

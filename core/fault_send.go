@@ -102,6 +102,7 @@ func (f *SendFaults) fire(kind fault.Kind, id MessageID) bool {
 	controls := f.client.engine.controls
 	_, fired := controls.faults.Fire(kind, f.to.Queue, f.to.Topic)
 	if fired {
+		f.client.faulted.Store(true)
 		controls.reportFault(kind, f.to, id, f.client.receiver())
 	}
 	return fired

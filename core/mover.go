@@ -26,8 +26,9 @@ const (
 // mover executes one move task in its own goroutine.
 type mover struct {
 	*moveTask
-	engine  *Engine
-	matcher *inspect.Matcher
+	engine   *Engine
+	matcher  *inspect.Matcher
+	advanced int64 // the clock's Advanced when the task started
 	// The size of the previous scan's result predicts the next. Keeping the buffers would tie up memory in waiting tasks.
 	lastScan, lastScanBytes int
 	largest                 int  // size of the largest message that the previous step moved
@@ -52,7 +53,7 @@ type moveStep struct {
 // Each step scans a part of the source queue without its lock. It then atomically updates the source queue, the
 // destination queues, and the task's counters and position.
 func (e *Engine) runMove(t *moveTask, pending *commit.Result) {
-	r := &mover{moveTask: t, engine: e}
+	r := &mover{moveTask: t, engine: e, advanced: e.clock.Advanced()}
 	if pending != nil && pending.Wait() != nil {
 		return
 	}
@@ -119,7 +120,8 @@ func (r *mover) shouldContinue() bool {
 		r.finish(MoveCancelled, MoveFailureNone)
 		return false
 	}
-	if r.engine.clock.Now()-r.StartedAt >= MaxMoveTime.Milliseconds() {
+	skipped := r.engine.clock.Advanced() - r.advanced // an advance gives the task no time to work
+	if r.engine.clock.Now()-r.StartedAt-skipped >= MaxMoveTime.Milliseconds() {
 		r.finish(MoveFailed, MoveFailureTime)
 		return false
 	}

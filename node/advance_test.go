@@ -135,6 +135,32 @@ func TestAdvanceEndsEveryPeriod(t *testing.T) {
 	}
 }
 
+func TestIdleQueueThatIsKeptDoesNotStopAnAdvance(t *testing.T) {
+	n := runForAdvance(t, "{}")
+	postAWS(t, n, 200, "/", "Action=CreateQueue&QueueName=past")
+	if status, body := callAdmin(t, n, "PATCH", "/api/v1/queues/past", `{"idle_expiry":"1m","history":"90d"}`); status != 200 {
+		t.Fatalf("changing the settings: %d %s", status, body)
+	}
+	sendTo(t, n, "past", core.Message{})
+	_, err := n.Client().Settle(t.Context(), "past", []core.Settlement{{Receipt: wantReceived(t, n, "past", 1)[0].Receipt}}, nil)
+	noError(t, err)
+	noError(t, n.Advance(60*day))
+	wantMessages(t, n, "past", 0)
+}
+
+func TestAdvanceDoesNotFailARunningTask(t *testing.T) {
+	n := runForAdvance(t, "{a: {}, b: {}}")
+	for range 10 {
+		sendTo(t, n, "a", core.Message{})
+	}
+	_, err := n.Client().StartMove(t.Context(), core.MoveOptions{Source: "a", Destination: "b", Rate: 10})
+	noError(t, err)
+	awaitAdmin(t, n, "/api/v1/queues/b/messages", 200, `"id"`)
+	noError(t, n.Advance(2*day))
+	awaitAdmin(t, n, "/api/v1/queues/a/tasks", 200, `"completed"`)
+	wantDepths(t, n, "a=0 b=10")
+}
+
 func TestAdvanceRunsAScheduleEachTime(t *testing.T) {
 	n := runForAdvance(t, "{hourly: {}, often: {}}")
 	halfPast := time.Now().Truncate(time.Hour).Add(90 * time.Minute)

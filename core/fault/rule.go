@@ -92,7 +92,7 @@ func (r *Rule) matches(kind Kind, queue, topic string) bool {
 func Mix(seed uint64) []Rule {
 	const (
 		duplicateShare = 0.5
-		sendShare      = 0.1 // with both faults, a client that makes five attempts fails one send in 4,000
+		sendShare      = 0.1 // with both faults, one send in 150 fails three times in a row, and one in 4,000 five times
 	)
 	return []Rule{
 		{Kind: Shuffle, Queue: "*", Seed: seed},

@@ -3,12 +3,17 @@ package faults
 import (
 	"bufio"
 	"encoding/json"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/eclipse/paho.golang/packets"
 
@@ -314,4 +319,69 @@ func TestQueueTraceShowsFaults(t *testing.T) {
 		t.Errorf("the trace lacks %q", want)
 	}
 	f.wantFired(4)
+}
+
+func TestQueueTraceShowsTheSendFaultsOfItsTopic(t *testing.T) {
+	t.Parallel()
+	f := start(t)
+	f.subscribeSNS()
+	f.must(f.AddFault(fault.Rule{Kind: fault.LoseResponse, Topic: "sns/t"}))
+	trace := bufio.NewScanner(f.get("/api/v1/connections/trace?queue=q&duration=1m").Body)
+	res, err := http.PostForm("http://"+f.addr("sqs"), url.Values{
+		"Action": {"Publish"}, "Message": {"m"}, "TopicArn": {"arn:aws:sns:us-east-1:000000000000:t"},
+	})
+	f.must(err)
+	f.must(res.Body.Close())
+	if errorLines := f.log.count("level=ERROR"); res.StatusCode != 500 || errorLines > 0 {
+		t.Errorf("got the status %d and %d errors in the log, want 500 and none", res.StatusCode, errorLines)
+	}
+	for trace.Scan() {
+		var line adminapi.TraceLine
+		f.must(json.Unmarshal(trace.Bytes(), &line))
+		if e := line.Event; e != nil && e.Kind == activity.Fault && e.Topic == "sns/t" {
+			return
+		}
+	}
+	t.Error("the trace lacks the fault")
+}
+
+func TestConnectionThatAFaultClosesCausesNoDeadLetter(t *testing.T) {
+	t.Parallel()
+	for protocol, exchange := range map[string][2]string{
+		"stomp": {
+			"CONNECT\naccept-version:1.2\n\n\x00SUBSCRIBE\nid:1\ndestination:/queue/in\nack:client\n\n\x00",
+			"SEND\ndestination:/topic/t\nreceipt:r\n\nx\x00",
+		},
+		"mqtt": {
+			"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01w" + "\x82\x0e\x00\x01\x00\x09$queue/in\x01",
+			"\x32\x06\x00\x01t\x00\x07x",
+		},
+	} {
+		t.Run(protocol, func(t *testing.T) {
+			f := start(t)
+			f.declare("failed", settings.QueueConfig{})
+			f.declare("in", settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "failed", MaxReceives: 1}})
+			f.publish("in", "the job")
+			f.must(f.AddFault(fault.Rule{Kind: fault.LoseResponse, Topic: "t"}))
+			for range 3 { // each connection gets the message again
+				conn, err := net.Dial("tcp", f.addr(protocol))
+				f.must(err)
+				f.must(conn.SetDeadline(time.Now().Add(timeout)))
+				_, err = io.WriteString(conn, exchange[0])
+				f.must(err)
+				r := bufio.NewReader(conn)
+				for text := ""; !strings.HasSuffix(text, "the job"); {
+					more, err := r.ReadString('b')
+					f.must(err)
+					text += more
+				}
+				_, err = io.WriteString(conn, exchange[1])
+				f.must(err)
+				_, _ = io.Copy(io.Discard, r) // until the broker closes the connection
+				_ = conn.Close()
+			}
+			f.wantBodies("failed")
+			f.wantFired(3)
+		})
+	}
 }

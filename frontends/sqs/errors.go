@@ -11,6 +11,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	injected "github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/core/quota"
 )
 
@@ -298,6 +299,7 @@ func failTooLarge(f fault, format string, args ...any) *failure {
 // logFailure logs the cause of an internal error, or the refusal of an oversized message or request. It is rate-limited.
 func (req *request) logFailure(f *failure) {
 	switch {
+	case errors.Is(f.cause, injected.ErrInjected): // the core has logged it
 	case f.fault == faultInternal && f.cause != nil:
 		req.server.failures.LogError(req.server.host.Logger, "request failed",
 			"frontend", "sqs", "request_id", req.id(), "error", f.cause)
