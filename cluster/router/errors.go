@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/claim"
+	"github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -92,6 +93,9 @@ var sentinels = []error{
 	63: core.ErrNoSchedule,
 	64: budget.ErrSpaceShare,
 	65: budget.ErrMemoryShare,
+	66: core.ErrNoControls,
+	67: core.ErrNotInMemory,
+	68: fault.ErrInjected,
 }
 
 // wireError is the form of an error that crosses a link.

@@ -68,13 +68,12 @@ func newRootCommand(std command.Streams, list []plugins.Plugin) *cobra.Command {
 		messaging.NewReceiveCommand(std),
 		messaging.NewTaskCommand(std),
 		messaging.NewScheduleCommand(std),
-		messaging.NewFaultCommand(std),
 		messaging.NewSNSCommand(std),
 		messaging.NewConnectionCommand(std),
 		messaging.NewSessionCommand(std),
 		messaging.NewBridgeCommand(std),
 	)
-	group(otherCommands, serve.NewHealthCommand(std, settings), newVersionCommand(std))
+	group(otherCommands, messaging.NewFaultCommand(std), serve.NewHealthCommand(std, settings), newVersionCommand(std))
 	root.SetCompletionCommandGroupID(otherCommands)
 	root.AddCommand(newConnectingTopic())
 	addAliases(root)

@@ -241,7 +241,7 @@ var otherOperations = map[string]string{
 		ChangeMessageVisibilityBatch PurgeQueue Publish PublishBatch`,
 	"changes no queue, binding or subscription that exists": `createQueue deleteBackup resetClock removeBroker replaceLogMember
 		reseedCluster verifyCluster closeConnections closeConnection logIn logOut startOIDC finishOIDC addShard drainShard resumeShard
-		TagResource UntagResource PutDataProtectionPolicy`,
+		advanceClock addFault clearFaults TagResource UntagResource PutDataProtectionPolicy`,
 	"changes nothing": "estimateDiscards testPermission previewQueueUpdate previewTask previewReload",
 }
 

@@ -18,8 +18,10 @@ func TestEveryCoreErrorIsClassified(t *testing.T) {
 		"ErrSpaceShare", "ErrMemoryShare", // these wrap ErrQuota
 		// Reasons for the end of a connection.
 		"ErrClientLeft", "ErrExhausted",
-		"ErrInterceptorPanic", // an internal error, which the core logs
-		"ErrClocksDisagree",   // only the REST API resets the clock
+		"ErrInterceptorPanic",             // an internal error, which the core logs
+		"ErrClocksDisagree",               // only the REST API resets the clock
+		"ErrInjected",                     // always together with a classified error
+		"ErrNoControls", "ErrNotInMemory", // only the routes for tests get these
 		// Only the REST API and the code that schedules repeats get these.
 		"ErrNoHistory", "ErrNoSchedule", "ErrUpgradePending",
 	}
