@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,6 +25,7 @@ import (
 	"github.com/leasemq/broker/core/fault"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/bridge"
 	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -84,6 +86,7 @@ func senders() []sender {
 			return c.Request(&wire.TransactionInfo{ConnectionID: id, TransactionID: m.TransactionID, Operation: wire.TxCommitOnePhase})
 		}},
 		{"AMQP", "", "amqp:resource-limit-exceeded", "", func(f *fixture) error { return f.sendAMQP(nil) }},
+		{"AMQP transaction", "", "amqp:transaction:rollback", "", (*fixture).commitAMQP},
 	}
 }
 
@@ -91,6 +94,23 @@ func (f *fixture) sendAMQP(options *amqp.SenderOptions) error {
 	link, err := f.amqp().NewSender(f.t.Context(), "q", options)
 	f.must(err)
 	return link.Send(f.t.Context(), amqp.NewMessage([]byte("m")), nil)
+}
+
+func (f *fixture) commitAMQP() error {
+	conn, err := net.Dial("tcp", f.addr("amqp"))
+	f.must(err)
+	f.t.Cleanup(func() { _ = conn.Close() })
+	c, err := amqptest.Connect(conn, amqptest.Options{})
+	f.must(err)
+	coordinator, err := c.Attach(amqptest.Coordinator())
+	f.must(err)
+	link, err := c.Attach(amqptest.Sender("q"))
+	f.must(err)
+	tx, err := c.Declare(coordinator.Handle)
+	f.must(err)
+	_, err = c.Send(link.Handle, tx, amqptest.Text("m"))
+	f.must(err)
+	return c.Discharge(coordinator.Handle, tx, false)
 }
 
 func TestSendFaultsOnEveryProtocol(t *testing.T) {
