@@ -187,7 +187,7 @@ func (a *advancer) finishLeases(ctx context.Context, next int64) error {
 	return err
 }
 
-// sweep starts to remove the messages whose retention has ended.
+// sweep requests the removal of the messages whose retention has ended. The next finishDue waits for it.
 func (a *advancer) sweep(ctx context.Context) error {
 	e := a.engine
 	if _, err := a.finishDue(ctx); err != nil { // a delayed message expires only once it is due

@@ -18,7 +18,7 @@ func hasControls(c configs.Config, requested bool) bool {
 	return standalone && (c.Dev || requested)
 }
 
-// checkChaos refuses a seed on a node that has no controls. See Options.TestControls for the second argument.
+// checkChaos refuses a seed on a node that has no controls. The second argument is Options.TestControls.
 func checkChaos(c configs.Config, requested bool) error {
 	if c.Chaos != 0 && !hasControls(c, requested) {
 		return errors.New("chaos: faults need a standalone broker with --dev, and without storage.shared")

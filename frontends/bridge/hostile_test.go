@@ -345,7 +345,8 @@ func fuzzDriver(f *testing.F, protocol string, dial driver.Dial) {
 		defer account.Close()
 		fail := func(error) { cancel() }
 		conn, err := dial(ctx, driver.Options{
-			Recognized: func(message.Trust) {}, Missed: func(string, error) {},
+			ExpiryFromSender: func(at int64) int64 { return at },
+			Recognized:       func(message.Trust) {}, Missed: func(string, error) {},
 			Dropped: func(string, discard.Reason, error) {},
 			URL:     &url.URL{Scheme: protocol, Host: ln.Addr().String()}, TLS: new(tls.Config), User: "ann", Filters: []string{"t/#"}, Window: 2,
 			Account: account, MaxBodyBytes: 1 << 10, Now: func() int64 { return time.Now().UnixMilli() }, Fail: fail,

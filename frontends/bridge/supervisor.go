@@ -184,17 +184,18 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	r := s.remote
 	client := s.links[0].client
 	o := driver.Options{
-		User:         r.User,
-		Password:     string(r.Password),
-		ClientID:     cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name),
-		Window:       s.links[0].window(),
-		Account:      c.account,
-		MaxBodyBytes: client.MaxBodyBytes(),
-		Now:          s.broker.Now,
-		Fail:         c.fail,
-		Missed:       s.missed,
-		Uploading:    func() { c.uploadedAt.Store(time.Now().UnixNano()) },
-		Recognized:   func(trust message.Trust) { s.recognized(c, trust) },
+		User:             r.User,
+		Password:         string(r.Password),
+		ClientID:         cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name),
+		Window:           s.links[0].window(),
+		Account:          c.account,
+		MaxBodyBytes:     client.MaxBodyBytes(),
+		Now:              s.broker.Now,
+		ExpiryFromSender: client.ExpiryFromSender,
+		Fail:             c.fail,
+		Missed:           s.missed,
+		Uploading:        func() { c.uploadedAt.Store(time.Now().UnixNano()) },
+		Recognized:       func(trust message.Trust) { s.recognized(c, trust) },
 		Dropped: func(filter string, counted discard.Reason, reason error) {
 			client.Discards().Add(counted, r.principal(), 1)
 			s.missed(filter, reason)

@@ -20,5 +20,6 @@ func (c *conn) decode(s *convert.Sections, in *driver.Incoming) (err error) {
 	s.AdaptFrom(c.peer)
 	in.ID = string(s.MessageID())
 	in.Message, err = s.ToCore(convert.Options{MaxBodyBytes: c.o.MaxBodyBytes, Now: c.o.Now()})
+	in.Message.ExpiresAt = c.o.ExpiryFromSender(in.Message.ExpiresAt)
 	return err
 }

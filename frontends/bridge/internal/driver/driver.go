@@ -74,10 +74,11 @@ type Options struct {
 	// Uploading reports that another part of a large message has been written, behind which all senders wait.
 	Uploading func()
 
-	Account      *budget.Account // charged for input until it is passed to ReceiverOptions.Deliver
-	MaxBodyBytes int             // of an incoming message
-	Now          func() int64    // the broker's time in Unix milliseconds
-	Fail         func(error)     // reports that the connection is unusable; may be called more than once
+	Account          *budget.Account      // charged for input until it is passed to ReceiverOptions.Deliver
+	MaxBodyBytes     int                  // of an incoming message
+	Now              func() int64         // the broker's time in Unix milliseconds
+	ExpiryFromSender func(at int64) int64 // see core.Client.ExpiryFromSender
+	Fail             func(error)          // reports that the connection is unusable; may be called more than once
 }
 
 // Connect opens a socket to the URL's host. The ports are the defaults without and with TLS. Until the returned function
