@@ -71,7 +71,8 @@ func (s *Server) call(r *http.Request, h func(*backend) error) error {
 	if isStop(err) && (s.clustered() || s.backend.Load() != a) {
 		// The engine stopped during the request. Report this as ErrNotPrimary, which tells the client to retry. The
 		// retry can then reach the next primary.
-		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
+		err = fmt.Errorf("%w: its term has ended, so the outcome is unknown: the request may or may not have been applied",
+			core.ErrNotPrimary)
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -167,6 +168,11 @@ func (s *Server) primary(r *http.Request) (*url.URL, error) {
 	return u, nil
 }
 
+// dialError marks the failure of a request that has not left this node.
+type dialError struct{ error }
+
+func (e dialError) Unwrap() error { return e.error }
+
 // newProxy returns a handler that relays requests over connections from dial. Its errors refer to the other node as
 // target.
 func (s *Server) newProxy(
@@ -179,7 +185,11 @@ func (s *Server) newProxy(
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, relayDialWait)
 			defer cancel()
-			return dial(ctx, network, address)
+			conn, err := dial(ctx, network, address)
+			if err != nil {
+				return nil, dialError{err}
+			}
+			return conn, nil
 		},
 		TLSHandshakeTimeout:   relayDialWait,
 		ResponseHeaderTimeout: relayResponseWait,
@@ -212,7 +222,12 @@ func (s *Server) newProxy(
 		FlushInterval: -1,
 		ErrorLog:      slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
-			s.respond(w, r, 0, nil, fmt.Errorf("%w, and %s is unreachable: %w", core.ErrNotPrimary, target, err))
+			_, unsent := errors.AsType[dialError](err)
+			err = fmt.Errorf("%w, and %s is unreachable: %w", core.ErrNotPrimary, target, err)
+			if !unsent && !readOnly(r) {
+				err = fmt.Errorf("%w; the outcome is unknown: the request may or may not have been applied", err)
+			}
+			s.respond(w, r, 0, nil, err)
 		},
 	}
 }

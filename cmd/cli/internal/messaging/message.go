@@ -443,13 +443,21 @@ type adminSource struct {
 func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]adminapi.Message, error) {
 	var list adminapi.MessageList
 	req := adminapi.ReceiveRequest{Max: limit, Wait: adminapi.Duration(wait)}
-	err := command.Call(ctx, s.client, command.At(adminapi.ReceiveMessages, s.queue), req, &list)
+	err := s.retryable(command.Call(ctx, s.client, command.At(adminapi.ReceiveMessages, s.queue), req, &list))
 	s.batch = nil
 	for _, m := range list.Messages {
 		s.batch = append(s.batch, m.Receipt)
 	}
 	s.held = append(s.held, s.batch...)
 	return list.Messages, err
+}
+
+// retryable gives err the exit code that makes the receiver retry, if another node of a list can take over.
+func (s *adminSource) retryable(err error) error {
+	if s.client.FailOver(err) {
+		return command.Fail(command.ExitNotPrimary, err)
+	}
+	return err
 }
 
 func (s *adminSource) ack(ctx context.Context, n int) error {
@@ -483,7 +491,7 @@ func (s *adminSource) settle(ctx context.Context, action string, receipts []stri
 	}
 	var res adminapi.SettleResponse
 	if err := command.Call(ctx, s.client, command.At(adminapi.SettleMessages, s.queue), req, &res); err != nil {
-		return err
+		return s.retryable(err)
 	}
 	for _, r := range res.Results {
 		if r.Error != nil {

@@ -39,6 +39,9 @@ type stompConn struct {
 
 func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
 	u, err := url.Parse(address) // do not print this error: it would include the password
+	if err == nil && strings.Contains(u.Host, ",") {
+		return nil, command.Failf(command.ExitUsage, "--admin takes only one stomp:// address, not a list")
+	}
 	if err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" {
 		return nil, command.Failf(command.ExitUsage,
 			"--admin is not of the form stomp://[USER:PASSWORD@]HOST[:PORT]; percent-encode special characters")

@@ -181,6 +181,9 @@ func (m *taskStarter) await(ctx context.Context, source string, task adminapi.Ta
 		wait.For(ctx.Done(), poll)
 
 		tasks, err := listTasks(ctx, m.c, source)
+		if m.c.FailOver(err) {
+			tasks, err = listTasks(ctx, m.c, source)
+		}
 		if err != nil {
 			return task, fmt.Errorf("%w; the task continues, see %s", err, printable.Hint("broker", "task", "ls", "--", source))
 		}

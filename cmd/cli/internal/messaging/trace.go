@@ -160,7 +160,7 @@ func (t *tracer) run(ctx context.Context, remaining time.Duration) (err error) {
 		}
 		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
 		restarting := command.HasExitCode(err, command.ExitCannotConnect) && !t.lostAt.IsZero()
-		lost := command.HasExitCode(err, command.ExitNotPrimary) || restarting
+		lost := t.client.FailOver(err) || command.HasExitCode(err, command.ExitNotPrimary) || restarting
 		if !lost {
 			return err
 		}

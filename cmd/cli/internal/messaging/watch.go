@@ -89,7 +89,7 @@ func (w *topicWatcher) run(parent context.Context) error {
 		}
 		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
 		restarting := command.HasExitCode(err, command.ExitCannotConnect) && !w.lostAt.IsZero()
-		lost := command.HasExitCode(err, command.ExitNotPrimary) || restarting
+		lost := w.client.FailOver(err) || command.HasExitCode(err, command.ExitNotPrimary) || restarting
 		switch {
 		case parent.Err() != nil:
 			return nil

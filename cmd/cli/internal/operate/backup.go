@@ -83,6 +83,9 @@ func newBackupDownloadCommand(std command.Streams, c *command.Client) *cobra.Com
 
 // download writes a new backup to w, and verifies it on the way.
 func download(ctx context.Context, c *command.Client, w, stderr io.Writer) error {
+	if err := c.ChooseAndName(ctx, command.Needs{Primary: true, Store: true}); err != nil {
+		return err
+	}
 	res, err := command.OpenStream(ctx, c, adminapi.DownloadBackup)
 	if err != nil {
 		return err
@@ -151,6 +154,9 @@ func newBackupCreateCommand(std command.Streams, c *command.Client) *cobra.Comma
 	}
 	out := command.AddOutput(cmd, std.Out, "table")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		if err := c.ChooseAndName(cmd.Context(), command.Needs{Store: true}); err != nil {
+			return err
+		}
 		var b adminapi.Backup
 		req := adminapi.BackupRequest{Name: args[0]}
 		if err := command.Call(cmd.Context(), c, adminapi.CreateBackup, req, &b); err != nil {
@@ -178,6 +184,9 @@ func newBackupListCommand(std command.Streams, c *command.Client) *cobra.Command
 	cmd := &cobra.Command{Use: "ls", Short: "List backups", Args: cobra.NoArgs}
 	out := command.AddOutput(cmd, std.Out, "table")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
+		if err := c.ChooseAndName(cmd.Context(), command.Needs{Store: true}); err != nil {
+			return err
+		}
 		list := adminapi.BackupList{Backups: []adminapi.Backup{}}
 		if err := command.Call(cmd.Context(), c, adminapi.ListBackups, nil, &list); err != nil {
 			return err
@@ -197,5 +206,10 @@ func newBackupRemoveCommand(std command.Streams, c *command.Client) *cobra.Comma
 	remove := func(cmd *cobra.Command, name string) error {
 		return command.Call(cmd.Context(), c, command.At(adminapi.DeleteBackup, name), nil, nil)
 	}
-	return command.NewDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, remove)
+	cmd := command.NewDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, remove)
+	// Name the node before the prompt, because several nodes can have a backup with the same name.
+	cmd.PreRunE = command.Action(func(cmd *cobra.Command, _ []string) error {
+		return c.ChooseAndName(cmd.Context(), command.Needs{Store: true})
+	})
+	return cmd
 }

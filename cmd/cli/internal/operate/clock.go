@@ -136,9 +136,11 @@ func resetClock(ctx context.Context, c *command.Client) error {
 			return ctx.Err()
 		}
 		// Requests fail during the reset.
-		if command.Call(ctx, c, adminapi.GetClock, nil, &st) == nil && st.Time.Equal(st.Wall) {
+		err := command.Call(ctx, c, adminapi.GetClock, nil, &st)
+		if err == nil && st.Time.Equal(st.Wall) {
 			return nil
 		}
+		c.FailOver(err)
 	}
 	return command.Failf(command.ExitTimeout,
 		"the reset did not finish within %v; see the broker's log and 'broker clock status'",

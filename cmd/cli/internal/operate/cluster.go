@@ -54,6 +54,9 @@ func newClusterStatusCommand(std command.Streams, c *command.Client) *cobra.Comm
 	}
 	out := command.AddOutput(cmd, std.Out, "table")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
+		if err := c.Choose(cmd.Context(), command.Needs{}); err != nil {
+			return err
+		}
 		st, err := command.ClusterStatus(cmd.Context(), c)
 		if err != nil {
 			return err
@@ -284,6 +287,9 @@ func handOver(ctx context.Context, c *command.Client, st status.Cluster, to stri
 	defer timeout.Stop()
 	for {
 		now, err := command.ClusterStatus(ctx, c)
+		if c.FailOver(err) {
+			now, err = command.ClusterStatus(ctx, c)
+		}
 		if err != nil {
 			return none, err
 		}
@@ -339,6 +345,9 @@ func newClusterReplaceCommand(std command.Streams, c *command.Client) *cobra.Com
 	}
 	yes := command.AddAcceptFlag(cmd)
 	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		if err := c.ChooseAndName(cmd.Context(), command.Needs{}); err != nil {
+			return err
+		}
 		req := adminapi.ReplaceRequest{Node: args[0]}
 		if *yes {
 			req.Confirm = req.Node
@@ -411,6 +420,9 @@ func newClusterReseedCommand(std command.Streams, c *command.Client) *cobra.Comm
 			return command.Failf(command.ExitUsage,
 				"this would replace the data of all other nodes, and any in a database, with that of %s, "+
 					"and lose what only they have; pass --yes to confirm", args[0])
+		}
+		if err := c.ChooseAndName(cmd.Context(), command.Needs{}); err != nil {
+			return err
 		}
 		req := adminapi.ReseedRequest{Confirm: args[0]}
 		if len(*without) > 0 {

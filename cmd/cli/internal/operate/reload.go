@@ -29,6 +29,9 @@ func NewReloadCommand(std command.Streams) *cobra.Command {
 		"do not ask for confirmation if messages would be discarded, clients stopped or leftovers undone")
 	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change, be undone or be discarded")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, _ []string) error {
+		if err := c.ChooseAndName(cmd.Context(), command.Needs{}); err != nil {
+			return err
+		}
 		if *dryRun {
 			return previewReload(cmd.Context(), std, c, out)
 		}

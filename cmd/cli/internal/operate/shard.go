@@ -305,7 +305,7 @@ func (w shardWaiter) await(ctx context.Context, progress func(adminapi.Shard) st
 				status = list.Shards[i]
 			}
 			text = progress(status)
-		case command.HasExitCode(err, command.ExitNotPrimary):
+		case w.c.FailOver(err), command.HasExitCode(err, command.ExitNotPrimary):
 			text = "waiting until the node at --admin has a primary"
 		default:
 			return status, err

@@ -21,7 +21,8 @@ func NewHealthCommand(std command.Streams, settings *SettingFlags) *cobra.Comman
 		Use:   "health",
 		Short: "Check whether a node is ready, for container health checks",
 		Long: "Exits with 0 if the node is ready and with 1 if it is not. No login is needed. Without --admin, the command\n" +
-			"finds the node's admin listener through the configuration file and the BROKER_* environment variables.",
+			"finds the node's admin listener through the configuration file and the BROKER_* environment variables.\n" +
+			"Of a list of addresses, it checks only the first that responds, so give a container's check a single one.",
 		Example: "  broker health\n  broker health --live --config broker.yaml\n" +
 			"  broker health --admin https://mq.example.org:9335 --ca ca.pem",
 		Args: cobra.NoArgs,

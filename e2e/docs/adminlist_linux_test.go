@@ -1,0 +1,83 @@
+package docs
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
+)
+
+func TestCommandsSurviveFrozenPrimary(t *testing.T) {
+	tier.Integration(t)
+	loseNodeAndRunCommands(t, "primary", syscall.SIGSTOP)
+}
+
+func TestCommandsSurviveLossOfAnyNode(t *testing.T) {
+	tier.Slow(t)
+	for _, role := range []string{"primary", "standby", "witness"} {
+		t.Run("killed "+role, func(t *testing.T) { loseNodeAndRunCommands(t, role, syscall.SIGKILL) })
+		t.Run("frozen "+role, func(t *testing.T) { loseNodeAndRunCommands(t, role, syscall.SIGSTOP) })
+	}
+}
+
+// loseNodeAndRunCommands starts the cluster of "broker init --cluster", and sends a signal to the node with the role.
+// Without waiting for a failover, it then runs several commands at once with the generated admin.env.
+func loseNodeAndRunCommands(t *testing.T, role string, signal syscall.Signal) {
+	m := newMachines(t, 1)[0]
+	m.run(t, "broker init --cluster")
+	names := []string{"a", "b", "c"}
+	var nodes []*harness.Node
+	for _, name := range names {
+		nodes = append(nodes, harness.SpawnCommand(t, m.command("exec broker serve --config leasemq/"+name+"/broker.yaml")))
+	}
+	const login = ". leasemq/admin.env; export BROKER_ADMIN=https://127.0.0.1:9335,https://127.0.0.1:9435; "
+	var status string
+	for deadline := time.Now().Add(2 * time.Minute); status == ""; time.Sleep(250 * time.Millisecond) {
+		var err error
+		status, err = m.try(t, login+"broker cluster status && broker status")
+		if err != nil && time.Now().After(deadline) {
+			t.Fatal(err)
+		}
+	}
+	m.run(t, login+"broker queue create kept && broker pub kept before")
+
+	victim := regexp.MustCompile(`(?m)^([abc]) +` + role).FindStringSubmatch(status)[1]
+	node := nodes[slices.Index(names, victim)]
+	defer node.Kill()
+	check(t, node.Cmd.Process.Signal(signal))
+	began := time.Now()
+	m.run(t, login+`set +e
+		start() { name=$1; shift; { broker "$@"; echo "exit $?"; } >"$name.out" 2>&1 & }
+		start status status
+		start backup backup download backup.tar
+		start pub pub kept after
+		start reload reload
+		wait`)
+	t.Logf("the commands took %v", time.Since(began))
+
+	for name, want := range map[string][]string{
+		"status": {victim + " unreachable", "exit 1"},
+		"backup": {"using node ", "downloaded and verified", "exit 0"},
+		"pub":    {"exit 0"},
+		"reload": {"using node ", "exit 0"},
+	} {
+		out, err := os.ReadFile(filepath.Join(m.dir, name+".out"))
+		check(t, err)
+		t.Logf("%s:\n%s", name, out)
+		for _, text := range want {
+			if !strings.Contains(string(out), text) {
+				t.Errorf("the output of %s lacks %q", name, text)
+			}
+		}
+	}
+	if got := m.run(t, login+"broker receive kept --count 2 --timeout 30s 2>/dev/null"); got != "before\nafter\n" {
+		t.Errorf("received %q, want each message once", got)
+	}
+}
