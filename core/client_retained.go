@@ -11,6 +11,9 @@ import (
 // Retained reads retained messages for a client. To set or clear one, use TopicPublish.Retain.
 type Retained struct{ client *Client }
 
+// AllRetained stands in for the filter of [Retained.Visit]. Unlike "#", it also selects the topics that start with "$".
+const AllRetained = retained.All
+
 // Retained returns the client's view of the retained messages.
 func (c *Client) Retained() Retained { return Retained{c} }
 
@@ -31,6 +34,9 @@ func (v Retained) Revisit(ctx context.Context, filter, after string, visit func(
 
 func (v Retained) visit(ctx context.Context, query retained.Query, visit func(topic string, m *Stored) bool) error {
 	filter := query.Filter
+	if filter == AllRetained {
+		filter = "#" // each topic is authorized below
+	}
 	c := v.client
 	if match.CheckFilter(filter) != nil {
 		return invalidFilter(filter)
@@ -40,7 +46,7 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 		return err
 	}
 	if r := allowed.router(onHomeShard); r != nil {
-		return r.RetainedAfter(ctx, c, filter, query.After, func(topic string, m *Stored) bool {
+		return r.RetainedAfter(ctx, c, query.Filter, query.After, func(topic string, m *Stored) bool {
 			return !c.mayRead(topic) || visit(topic, m)
 		})
 	}

@@ -95,20 +95,23 @@ func (d definitionsAPI) describePlan(
 			continue
 		}
 		old, _ := d.store.Get(e.Kind, e.Name)
-		out.Changes = append(out.Changes, describeChange(old, e))
+		out.Details = append(out.Details, entryDetail(describeChange(old, e), old, e))
 	}
 	if reordered {
 		var names []string
 		for _, e := range d.store.Policies(changes...) {
 			names = append(names, e.Name)
 		}
-		out.Changes = append(out.Changes, fmt.Sprintf("order the policies: %q", names))
+		out.Details = append(out.Details, adminapi.ChangeDetail{Change: fmt.Sprintf("order the policies: %q", names)})
 	}
 	for _, kind := range plan.Enforces {
-		out.Changes = append(out.Changes, fmt.Sprintf("turn on the check of %ss", kind))
+		out.Details = append(out.Details, adminapi.ChangeDetail{Change: fmt.Sprintf("turn on the check of %ss", kind)})
 		out.Effects = append(out.Effects,
 			fmt.Sprintf("the file of %ss has no entries, so every client that needs one is refused; "+
 				"the check stays on even if you remove the file", kind))
+	}
+	for _, detail := range out.Details {
+		out.Changes = append(out.Changes, detail.Change)
 	}
 	for _, key := range plan.Conflicts {
 		out.Conflicts = append(out.Conflicts, key.String())

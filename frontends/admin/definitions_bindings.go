@@ -92,7 +92,10 @@ func (im *queueImport) planBinding(
 	if len(b.Users) > 0 {
 		im.authorsOf(b.Queue).Bindings[b.Filter] = b.Users
 	}
-	im.out.Changes = append(im.out.Changes, fmt.Sprintf("bind queue %s to %s", b.Queue, b.Filter))
+	addChange(im.out, adminapi.ChangeDetail{
+		Change: fmt.Sprintf("bind queue %s to %s", b.Queue, b.Filter),
+		Values: compareValues(map[string]string{"selector": oldSelector}, map[string]string{"selector": b.Selector}),
+	})
 	client := im.importer(b.Queue)
 	step := &importStep{pointer: pointer, run: func(ctx context.Context) error { return client.Bind(ctx, binding) }}
 	if exists || im.resharded[b.Queue] {

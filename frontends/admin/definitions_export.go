@@ -161,6 +161,7 @@ func exportQueue(ctx context.Context, f *adminapi.DefinitionsFile, a *backend, n
 		AutoCreated:    c.AutoCreated,
 		ForDeadLetters: c.ForDeadLetters,
 		DiscardIdle:    c.DiscardIdle,
+		Paused:         c.Paused(),
 	})
 	for _, b := range bindings {
 		out := adminapi.BindingDefinition{

@@ -108,7 +108,8 @@ func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, err
 	}
 	im.out.Warnings = append(im.out.Warnings, warnings...)
 	for _, e := range changes {
-		im.out.Changes = append(im.out.Changes, im.describe(e))
+		old, _ := im.store.Get(e.Kind, e.Name)
+		addChange(&im.out, entryDetail(im.describe(e), old, e))
 	}
 	return changes, nil
 }
@@ -352,7 +353,9 @@ func (im *definitionsImport) importPlugins(ctx context.Context, dryRun bool) err
 				return im.text.locate(pointer, err)
 			}
 			if dryRun {
-				im.out.Changes = append(im.out.Changes, changes...)
+				for _, change := range changes {
+					addChange(&im.out, adminapi.ChangeDetail{Change: change})
+				}
 				im.out.Warnings = append(im.out.Warnings, warnings...)
 			}
 		}

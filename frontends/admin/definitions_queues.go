@@ -174,7 +174,13 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 	authors.Creator = q.Creator
 	client := im.engine.Importer(authors)
 	created := false
-	im.out.Changes = append(im.out.Changes, "create queue "+q.Name)
+	values := compareValues(nil, q.Settings.Texts())
+	if q.Paused {
+		cfg.PausedAt = im.engine.Now()
+		values = append(values, adminapi.ValueChange{Name: "paused", New: "true"})
+		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" starts paused; see 'broker queue resume'")
+	}
+	addChange(im.out, adminapi.ChangeDetail{Change: "create queue " + q.Name, Values: values})
 	im.creations = append(im.creations, &importStep{
 		pointer: pointer,
 		run: func(ctx context.Context) (err error) {
@@ -251,6 +257,10 @@ func (im *queueImport) warnOfMissingDeadLetterQueue(name string, before, after s
 // planUpdate plans to set those of the file's settings that are not already the queue's own.
 func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, current settings.QueueConfig) error {
 	im.configs[q.Name] = configChange{current, current}
+	if q.Paused && !current.Paused() {
+		im.out.Warnings = append(im.out.Warnings,
+			"queue "+q.Name+" is paused in the file, but keeps delivering here; see 'broker queue pause'")
+	}
 	patch := q.Settings.NotOwnedBy(current)
 	if len(patch) == 0 {
 		return nil
@@ -275,8 +285,10 @@ func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, cu
 		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+
 			" is declared in a configuration file, whose settings apply again at the next start, failover or reload")
 	}
-	im.out.Changes = append(im.out.Changes,
-		"update queue "+q.Name+": "+strings.Join(slices.Sorted(maps.Keys(patch)), ", "))
+	addChange(im.out, adminapi.ChangeDetail{
+		Change: "update queue " + q.Name + ": " + strings.Join(slices.Sorted(maps.Keys(patch)), ", "),
+		Values: compareSettings(patch, current, after),
+	})
 	im.updated = append(im.updated, adminapi.QueueDefinition{Name: q.Name, Settings: patch})
 	client := im.importer(q.Name)
 	im.updates = append(im.updates, &importStep{pointer: pointer, run: func(ctx context.Context) error {

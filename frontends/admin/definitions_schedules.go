@@ -68,12 +68,14 @@ func (im *queueImport) planSchedule(
 		return err
 	}
 	change := "update schedule "
+	before := new(scheduleDefinition(old).ScheduleRequest)
 	if isNew {
 		change = "create schedule "
+		before = nil
 		growth.count++
 	}
 	growth.bytes += int64(max(0, (&core.NamedSchedule{Schedule: s, Message: m}).SizeBytes()-len(old.Message.Body)))
-	im.out.Changes = append(im.out.Changes, change+d.Name)
+	addChange(im.out, adminapi.ChangeDetail{Change: change + d.Name, Values: compareSchedules(before, &d.ScheduleRequest)})
 	im.out.Warnings = append(im.out.Warnings, match.Hints("schedule "+d.Name, match.TopicHint(d.Topic))...)
 	im.schedules = append(im.schedules, &importStep{pointer: pointer, run: func(ctx context.Context) error {
 		_, err := im.client.PutSchedule(ctx, s, m)

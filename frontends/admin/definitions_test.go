@@ -405,3 +405,45 @@ func TestRefusedImportChangesNothing(t *testing.T) {
 	// A file can open a dead-letter queue and use it.
 	n.do(200, `POST definitions {"version":1,"queues":[`+deadLetter("a", "closed")+`,{"name":"closed","settings":{`+strings.Replace(denyAll, "deny", "allow", 1)+"}}]}")
 }
+
+func TestImportShowsOldAndNewValues(t *testing.T) {
+	t.Parallel()
+	n := startBroker(t)
+	n.do(200, `POST definitions {"version":1,"queues":[{"name":"q","settings":{"max_messages":5}}],
+		"bindings":[{"filter":"x/#","queue":"q","selector":"n = 1"}],"quotas":[{"name":"*","queues":7}],
+		"policies":[{"name":"p","match":"q","settings":{"max_messages":5}}],
+		"schedules":[{"name":"s","cron":"0 0 1 1 *","queue":"q","message":{"body":"a"}}],
+		"plugins":{"sns":[{"name":"t","tags":{"team":"a"}}]}}`)
+	n.do(200, `POST definitions?dry_run=true {"version":1,"queues":[{"name":"q","settings":{"max_messages":6}}],
+		"bindings":[{"filter":"x/#","queue":"q"}],"quotas":[{"name":"*","queues":8}],
+		"policies":[{"name":"p","match":"r","settings":{"max_messages":5}}],
+		"schedules":[{"name":"s","cron":"0 0 1 1 *","queue":"q","message":{"body":"b"}}],
+		"plugins":{"sns":[{"name":"t","tags":{"team":"b"}}]},"access_keys":["key"],
+		"users":[{"name":"ann","has_password":true,"role":"admin"}],
+		"permissions":[{"name":"user:ann","rules":["queue read q"]},{"name":"user:bob","rules":["queue deny q"]}]}`,
+		`"values":[{"name":"max_messages","old":"5","new":"6"}]}`,
+		`"values":[{"name":"selector","old":"n = 1"}]}`,
+		`"values":[{"name":"queues","old":"7","new":"8"}]}`,
+		`"values":[{"name":"match","old":"q","new":"r"}]}`,
+		`"values":[{"name":"message.body","old":"a","new":"b"}]}`,
+		`update SNS topic t (tags.team: a -`,
+		`{"change":"create user ann","widens_access":true}`,
+		`"values":[{"name":"user","new":"key"}],"widens_access":true}`,
+		`"values":[{"name":"role","new":"admin"}],"widens_access":true}`,
+		`"values":[{"name":"rule","new":"queue read q"}],"widens_access":true}`,
+		`"values":[{"name":"rule","new":"queue deny q"}]}`)
+}
+
+func TestExportKeepsAQueuePaused(t *testing.T) {
+	t.Parallel()
+	from := startBroker(t)
+	from.do(201, `POST queues {"name":"q"}`)
+	from.do(200, "POST queues/q/pause")
+	file := from.do(200, "GET definitions", `"paused":true`)
+
+	to := startBroker(t)
+	to.do(200, "POST definitions "+file, "queue q starts paused")
+	to.do(200, "GET queues/q", "paused_at")
+	to.do(200, "POST queues/q/resume")
+	to.do(200, "POST definitions "+file, "keeps delivering here")
+}

@@ -309,6 +309,11 @@ components:
           items:
             type: string
           type: array
+        details:
+          description: One for each of the changes.
+          items:
+            $ref: "#/components/schemas/ChangeDetail"
+          type: array
         discards:
           $ref: "#/components/schemas/DiscardEstimate"
         effects:
@@ -514,6 +519,22 @@ components:
           type: string
       required:
       - bindings
+      type: object
+    ChangeDetail:
+      description: A change of a definition with its old and new values. It has no secrets.
+      properties:
+        change:
+          description: The text in changes.
+          type: string
+        values:
+          items:
+            $ref: "#/components/schemas/ValueChange"
+          type: array
+        widens_access:
+          description: The change adds a user, an access key, an allow rule or a group member, raises a role, or lifts a deny rule.
+          type: boolean
+      required:
+      - change
       type: object
     Checks:
       description: Which access checks are on.
@@ -1168,6 +1189,10 @@ components:
           description: Ignored.
           nullable: true
           type: boolean
+        removal:
+          description: Ignored.
+          nullable: true
+          type: object
         settings:
           $ref: "#/components/schemas/QueueSettingsUpdate"
         stats:
@@ -1820,6 +1845,11 @@ components:
         changes:
           items:
             type: string
+          type: array
+        details:
+          description: One for each of the changes.
+          items:
+            $ref: "#/components/schemas/ChangeDetail"
           type: array
         discards:
           $ref: "#/components/schemas/DiscardEstimate"
@@ -2738,6 +2768,8 @@ components:
         polling:
           description: The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
           type: boolean
+        removal:
+          $ref: "#/components/schemas/QueueRemoval"
         settings:
           allOf:
           - $ref: "#/components/schemas/QueueSettings"
@@ -2779,6 +2811,9 @@ components:
           type: string
         name:
           type: string
+        paused:
+          description: Delivery is paused.
+          type: boolean
         rule_users:
           items:
             $ref: "#/components/schemas/RuleUser"
@@ -2832,6 +2867,22 @@ components:
       required:
       - name
       - stats
+      type: object
+    QueueRemoval:
+      description: What deleting a queue would do, apart from deleting its messages and history.
+      properties:
+        effects:
+          description: On its bindings, and on the queues and schedules that send to it.
+          items:
+            type: string
+          type: array
+        version:
+          description: For if_removal.
+          format: int64
+          type: integer
+      required:
+      - effects
+      - version
       type: object
     QueueSample:
       description: One sample of the history of a queue.
@@ -3526,6 +3577,10 @@ components:
     RetainedDeleted:
       description: The result of deleting one page of retained messages.
       properties:
+        as_of:
+          description: For the parameter as_of. Only a dry run returns it.
+          format: int64
+          type: integer
         deleted:
           description: Messages that were deleted, or that would be in a dry run.
           type: integer
@@ -4534,6 +4589,20 @@ components:
           - admin
           - none
           type: string
+      type: object
+    ValueChange:
+      description: One value of a definition, formatted for display.
+      properties:
+        name:
+          type: string
+        new:
+          description: Absent if the value is removed.
+          type: string
+        old:
+          description: Absent if the value is added.
+          type: string
+      required:
+      - name
       type: object
     WatchEvent:
       description: One line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
@@ -6741,6 +6810,11 @@ paths:
         schema:
           pattern: ^[0-9]+$
           type: string
+      - description: Fail with definition_changed unless getQueue would still return this removal.version.
+        in: query
+        name: if_removal
+        schema:
+          type: integer
       - description: Fail with queue_not_empty if the queue has a message in any state or in its history. The check and the deletion are atomic. The status is 400 for an internal queue, or one with a partition outside shard 0.
         in: query
         name: if_empty
@@ -6777,6 +6851,12 @@ paths:
       description: Requires the monitor role.
       operationId: getQueue
       parameters:
+      - description: Also say what deleting the queue would do.
+        in: query
+        name: removal
+        schema:
+          default: false
+          type: boolean
       - description: "The value of {queue}, if the path has - in its place."
         in: query
         name: path_name
@@ -9090,6 +9170,11 @@ paths:
         name: after
         schema:
           type: string
+      - description: The highest as_of of a dry run. Messages that were published after that run stay.
+        in: query
+        name: as_of
+        schema:
+          type: integer
       - description: Only count the messages.
         in: query
         name: dry_run
@@ -9160,11 +9245,10 @@ paths:
           - topic
           - published
           type: string
-      - description: Topic filter.
+      - description: Topic filter. Without one, the list also has the topics that start with $.
         in: query
         name: filter
         schema:
-          default: "#"
           type: string
       responses:
         "200":

@@ -74,9 +74,16 @@ func (a *backend) createQueue(r *http.Request, b rawBody[adminapi.CreateQueueReq
 }
 
 func (a *backend) getQueue(r *http.Request) (adminapi.Queue, error) {
+	withRemoval, err := queryFlag(r, "removal")
+	if err != nil {
+		return adminapi.Queue{}, err
+	}
 	queue, err := a.describeQueue(r.Context(), r.PathValue("queue"))
 	if err == nil {
 		queue.DeadLetterSources, err = a.client.Sources(r.Context(), queue.Name, "", maxListedSources)
+	}
+	if err == nil && withRemoval {
+		queue.Removal, err = a.queueRemoval(r.Context(), queue.Name)
 	}
 	return queue, err
 }
@@ -179,6 +186,9 @@ func (a *backend) deleteQueue(r *http.Request) (adminapi.None, error) {
 	cond, err := parseCondition(r, "queue", name)
 	if err != nil {
 		return nil, err
+	}
+	if err := a.checkRemoval(r, name); err != nil {
+		return nil, cond.missingAsChanged(err, core.ErrNoQueue)
 	}
 	client := cond.client(a.clientFor(r))
 	switch ifEmpty, err := queryFlag(r, "if_empty"); {

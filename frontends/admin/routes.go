@@ -164,7 +164,7 @@ func (s *Server) engineRoutes() []route {
 		withBody(conditionAtHome, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
 		noBody(conditionAtHome, adminapi.DeleteBinding, (*backend).unbind),
 		withBody(around(s.api, s.atHomeIf("routing")), adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
-		noBody(s.api, adminapi.ListRetainedMessages, (*backend).listRetained),
+		noBody(atHome, adminapi.ListRetainedMessages, (*backend).listRetained),
 		noBody(atHome, adminapi.DeleteRetainedMessages, (*backend).deleteRetained),
 		newRoute(adminapi.WatchTopics, streaming(s.atHome(http.HandlerFunc(s.watchTopics)))),
 		noBody(atHome, adminapi.ListSchedules, s.listSchedules),

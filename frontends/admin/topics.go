@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
+	"strconv"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
@@ -170,17 +172,18 @@ func (a *backend) listRetained(r *http.Request) (adminapi.RetainedList, error) {
 	if err != nil {
 		return adminapi.RetainedList{}, err
 	}
-	filter := cmp.Or(r.URL.Query().Get("filter"), "#")
-	if err := checkFilter(filter); err != nil {
+	given := r.URL.Query().Get("filter")
+	if err := checkFilter(cmp.Or(given, "#")); err != nil {
 		return adminapi.RetainedList{}, err
 	}
+	filter := cmp.Or(given, core.AllRetained)
 	var list adminapi.RetainedList
 	if p.plain() {
 		list, err = a.retainedPage(r.Context(), callerOf(r).memory, filter, p.start(), p.limit)
 	} else {
 		list, err = a.selectRetained(r.Context(), callerOf(r).memory, filter, p)
 	}
-	list.Warning = match.TopicHint(filter)
+	list.Warning = match.TopicHint(given)
 	return list, err
 }
 
@@ -246,8 +249,15 @@ func (a *backend) deleteRetained(r *http.Request) (adminapi.RetainedDeleted, err
 	if err = cmp.Or(err, checkFilter(filter)); err != nil {
 		return adminapi.RetainedDeleted{}, err
 	}
+	asOf := int64(math.MaxInt64)
+	if r.URL.Query().Has("as_of") {
+		if asOf, err = strconv.ParseInt(r.URL.Query().Get("as_of"), 10, 64); err != nil {
+			return adminapi.RetainedDeleted{}, fmt.Errorf("%w: as_of must be the number from a dry run", errBadRequest)
+		}
+	}
 	callerOf(r).dryRun = dryRun
 	out := adminapi.RetainedDeleted{Warning: match.TopicHint(filter)}
+	newest := a.engine.Now()
 	var topics []string
 	size := 0
 	after := r.URL.Query().Get("after")
@@ -256,13 +266,19 @@ func (a *backend) deleteRetained(r *http.Request) (adminapi.RetainedDeleted, err
 			out.Next = topics[len(topics)-1]
 			return false
 		}
+		if m.EnqueuedAt > asOf {
+			return true
+		}
+		newest = max(newest, m.EnqueuedAt) // another node's clock may have been ahead
 		topics = append(topics, topic)
 		size = size + len(topic) + len(m.Body)
 		return true
 	})
 	auditResource(r, fmt.Sprintf("%s (%d messages)", filter, len(topics)))
 	out.Deleted = len(topics)
-	if err == nil && !dryRun {
+	if dryRun {
+		out.AsOf = newest
+	} else if err == nil {
 		err = a.engine.DeleteRetained(r.Context(), topics)
 	}
 	return out, err

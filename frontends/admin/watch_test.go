@@ -209,6 +209,9 @@ func TestRetainedMessagesAreDeletedInBoundedSteps(t *testing.T) {
 	} {
 		var got adminapi.RetainedDeleted
 		n.want(200, "DELETE", retainedPath+"?filter=1/%2B"+step.query, "", &got)
+		if step.query == "&dry_run=true" {
+			step.want.AsOf = max(got.AsOf, 1) // any time
+		}
 		if got != step.want {
 			t.Errorf("deleting with %q = %+v, want %+v", step.query, got, step.want)
 		}

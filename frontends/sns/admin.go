@@ -106,6 +106,8 @@ type adminRequest struct {
 	http      *http.Request
 	name      string  // of the topic
 	ifVersion *uint64 // nil if the request has no condition
+	// ifSubscriptions is a further condition for the removal of a topic, or nil.
+	ifSubscriptions *uint64
 }
 
 func (p *Plugin) changeHandler(serve func(*adminRequest) (any, error)) http.Handler {
@@ -121,10 +123,17 @@ func (p *Plugin) changeHandler(serve func(*adminRequest) (any, error)) http.Hand
 		}
 		for name, values := range query {
 			version, err := strconv.ParseUint(values[0], 10, 64)
-			if name != "if_version" || len(values) > 1 || err != nil {
-				return nil, invalid("invalid query parameter %.100q: use only if_version, with a number", name)
+			valid := len(values) == 1 && err == nil
+			removesTopic := in.Method == http.MethodDelete && in.PathValue("id") == ""
+			switch {
+			case valid && name == "if_version":
+				a.ifVersion = &version
+			case valid && name == "if_subscriptions" && removesTopic:
+				a.ifSubscriptions = &version
+			default:
+				return nil, invalid("invalid query parameter %.100q: use only if_version, "+
+					"or if_subscriptions to remove a topic, with a number", name)
 			}
-			a.ifVersion = &version
 		}
 		return serve(a)
 	})
@@ -211,8 +220,13 @@ func (a *adminRequest) removeTopic() (any, error) {
 		if err := a.checkTopic(); err != nil {
 			return err
 		}
-		if r.topic(a.name) == nil {
+		t := r.topic(a.name)
+		if t == nil {
 			return errNoTopic()
+		}
+		if a.ifSubscriptions != nil && *a.ifSubscriptions != subscriptionsVersion(t.subscriptions) {
+			return fail(http.StatusConflict, "definition_changed",
+				"the subscriptions of the SNS topic %.300q were changed by another request", a.name)
 		}
 		return deleteTopic(r)
 	})
@@ -331,6 +345,15 @@ func (s *subscription) version() uint64 {
 		return 0
 	}
 	return hashVersion(s.ID, s.Attributes)
+}
+
+// subscriptionsVersion returns the value for if_subscriptions. It changes when a subscription is added or removed.
+func subscriptionsVersion(subscriptions []*subscription) uint64 {
+	ids := map[string]string{}
+	for _, sub := range subscriptions {
+		ids[sub.ID] = ""
+	}
+	return hashVersion("", ids)
 }
 
 // hashVersion returns a positive number that JavaScript can represent.

@@ -194,11 +194,11 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 	save := func() error { return im.saveTopic(ctx, im.broker, r) }
 	if t == nil {
 		t = new(topic)
-		im.add("create SNS topic "+e.Name, save)
+		im.add("create SNS topic "+e.Name+describeValues(nil, r.shownValues()), save)
 	} else if !maps.Equal(r.Attributes, old.Attributes) ||
 		!maps.Equal(r.Tags, old.Tags) ||
 		r.DataProtectionPolicy != old.DataProtectionPolicy {
-		im.add("update SNS topic "+e.Name, save)
+		im.add("update SNS topic "+e.Name+describeValues(old.shownValues(), r.shownValues()), save)
 	}
 	if len(e.Subscriptions) > maxSubscriptions {
 		return fmt.Errorf("a topic can have at most %d subscriptions", maxSubscriptions)
@@ -227,6 +227,39 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 		}
 	}
 	return nil
+}
+
+// shownValues returns the settings of a topic for describeValues.
+func (r *topicRecord) shownValues() map[string]string {
+	values := map[string]string{"data_protection_policy": r.DataProtectionPolicy}
+	maps.Copy(values, r.Attributes)
+	for name, value := range r.Tags {
+		values["tags."+name] = value
+	}
+	return values
+}
+
+// shownValues returns the settings of a subscription for describeValues.
+func (s *subscription) shownValues() map[string]string {
+	values := map[string]string{"dead_letter_queue": s.deadLetterQueue}
+	maps.Copy(values, s.exported().Attributes)
+	return values
+}
+
+// describeValues returns the end of the description of a change, which has the old and new values that differ.
+func describeValues(old, next map[string]string) string {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(old)), maps.Keys(next))
+	slices.Sort(names)
+	var parts []string
+	for _, name := range slices.Compact(names) {
+		if old[name] != next[name] {
+			parts = append(parts, name+": "+cmp.Or(old[name], "(none)")+" -> "+cmp.Or(next[name], "(none)"))
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(parts, "; ") + ")"
 }
 
 // skipMasked warns about a subscription whose URL is incomplete, unless the topic already has it.
@@ -264,14 +297,15 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 			im.warnings = append(im.warnings, "the "+subject+
 				" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
 		}
-		im.add("create "+subject, func() error { return im.subscribe(ctx, im.broker, &r) })
+		im.add("create "+subject+describeValues(nil, sub.shownValues()), func() error { return im.subscribe(ctx, im.broker, &r) })
 	case sub.adopts(old):
 		r := old.subscriptionRecord
 		r.User = nil
 		r.Attributes = sub.Attributes
 		r.DeadLetterUser = sub.DeadLetterUser
 		r.setOperator(access.OperatorOf(ctx))
-		im.add("adopt "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
+		change := "adopt " + subject + describeValues(old.shownValues(), sub.shownValues())
+		im.add(change, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
 	case old.exported().sameSettings(sub.exported()):
 	case old.Declared:
 		return errors.New("the subscription is declared in sns.topics; change it in the configuration file")
@@ -281,7 +315,8 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 		if sub.deadLetterQueue != old.deadLetterQueue {
 			r.DeadLetterUser = sub.DeadLetterUser
 		}
-		im.add("update "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
+		change := "update " + subject + describeValues(old.shownValues(), sub.shownValues())
+		im.add(change, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
 	}
 	return nil
 }

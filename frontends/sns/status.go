@@ -36,6 +36,8 @@ type TopicStatus struct {
 	Version           uint64               `json:"version"` // for if_version; the subscriptions do not affect it
 	SubscriptionCount int                  `json:"subscription_count"`
 	Subscriptions     []SubscriptionStatus `json:"subscriptions"`
+	// SubscriptionsVersion is for the parameter if_subscriptions of the topic's removal.
+	SubscriptionsVersion uint64 `json:"subscriptions_version"`
 }
 
 // SubscriptionList is the response of GET /api/v1/plugins/sns/topics/NAME/subscriptions. See [TopicList].
@@ -170,6 +172,7 @@ func (s *service) topicStatus(ctx context.Context, t *topic, brief bool) TopicSt
 		SubscriptionCount: len(subscriptions),
 		Subscriptions:     []SubscriptionStatus{},
 	}
+	status.SubscriptionsVersion = subscriptionsVersion(subscriptions)
 	status.MaxMessageBytes, _ = strconv.Atoi(settings.Attributes[attrMaxBytes])
 	if brief {
 		return status
@@ -194,7 +197,7 @@ func (s *service) serveSubscriptions(r *http.Request) (any, error) {
 		numbers := map[string]int64{"delivered": o.delivered.Load(), "failed": o.failed.Load()}
 		endpoint := sub.loggedEndpoint()
 		l.add(sub, endpoint+" "+sub.publicID(), numbers,
-			endpoint, sub.State, sub.deadLetterQueue, sub.Attributes[attrFilterPolicy])
+			endpoint, sub.publicID(), sub.queue, sub.State, sub.deadLetterQueue, sub.Attributes[attrFilterPolicy])
 	}
 	entries, more, count := l.page()
 	list := SubscriptionList{Subscriptions: []SubscriptionStatus{}, Count: count}

@@ -584,6 +584,7 @@ type QueueDefinition struct {
 	ForDeadLetters bool   `json:"for_dead_letters,omitzero"`
 	// The setting idle_expiry applies even if the queue has messages.
 	DiscardIdle bool `json:"discard_idle,omitzero"`
+	Paused      bool `json:"paused,omitzero"` // delivery is paused
 }
 
 // RuleUser holds the user whose permissions limit forwarding or dead-lettering to a queue, or to the topics of a
@@ -616,13 +617,29 @@ type EstimateRequest struct {
 // Imported is the result of an import.
 type Imported struct {
 	Outcome
-	Changes []string `json:"changes"`
+	Changes []string       `json:"changes"`
+	Details []ChangeDetail `json:"details,omitempty"` // one for each of the changes
 	// The users that get a generated password. A dry run lists them too.
 	NewUsers      []string `json:"new_users,omitempty"`
 	NewAccessKeys []string `json:"new_access_keys,omitempty"` // the access keys that get a generated secret
 	// The generated passwords of new users. No later response contains them.
 	Passwords map[string]string `json:"passwords,omitempty"`
 	Secrets   map[string]string `json:"secrets,omitempty"` // the generated secrets of new access keys
+}
+
+// ChangeDetail is a change of a definition with its old and new values. It has no secrets.
+type ChangeDetail struct {
+	Change string        `json:"change"` // the text in changes
+	Values []ValueChange `json:"values,omitempty"`
+	// The change adds a user, an access key, an allow rule or a group member, raises a role, or lifts a deny rule.
+	WidensAccess bool `json:"widens_access,omitzero"`
+}
+
+// ValueChange is one value of a definition, formatted for display.
+type ValueChange struct {
+	Name string `json:"name"`
+	Old  string `json:"old,omitzero"` // absent if the value is added
+	New  string `json:"new,omitzero"` // absent if the value is removed
 }
 
 // ApplyRequest holds all definitions of a configuration.
@@ -643,7 +660,8 @@ type AppliedFile struct {
 // ApplyResult is the result of applying files.
 type ApplyResult struct {
 	Outcome
-	Changes []string `json:"changes"`
+	Changes []string       `json:"changes"`
+	Details []ChangeDetail `json:"details,omitempty"` // one for each of the changes
 	// The entries that the API has changed or removed. They stay as they are unless the request is forced.
 	Conflicts []string `json:"conflicts"`
 }

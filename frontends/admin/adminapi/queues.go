@@ -81,10 +81,18 @@ var GetQueue = Operation[None, Queue]{
 	Method: "GET", Path: "/api/v1/queues/{queue}",
 	Role: RoleMonitor, Action: "queue.get",
 	ID: "getQueue", Tag: "queues",
-	Summary:    "Get a queue",
-	Parameters: []Parameter{queueName},
-	Result:     "The queue.",
-	Errors:     []int{404},
+	Summary: "Get a queue",
+	Parameters: []Parameter{
+		queueName,
+		{
+			Name:        "removal",
+			Description: "Also say what deleting the queue would do.",
+			Type:        "boolean",
+			Schema:      "default: false",
+		},
+	},
+	Result: "The queue.",
+	Errors: []int{404},
 }
 
 var UpdateQueue = Operation[SettingsUpdate, Queue]{
@@ -109,6 +117,11 @@ var DeleteQueue = Operation[None, None]{
 	Parameters: []Parameter{
 		queueName,
 		ifVersion,
+		{
+			Name:        "if_removal",
+			Description: "Fail with definition_changed unless getQueue would still return this removal.version.",
+			Type:        "integer",
+		},
 		{
 			Name: "if_empty",
 			Description: "Fail with queue_not_empty if the queue has a message in any state or in its history. " +
@@ -231,8 +244,16 @@ type Queue struct {
 	Internal bool `json:"internal,omitzero"`
 	// Up to 100 queues that use this one as their dead-letter queue. Only getQueue returns it.
 	DeadLetterSources []string `json:"dead_letter_sources,omitempty"`
+	// Only getQueue returns it, with the parameter removal.
+	Removal *QueueRemoval `json:"removal,omitempty"`
 	// The right spelling, if a name in the settings has that of another protocol. Absent in lists.
 	Warning string `json:"warning,omitempty"`
+}
+
+// QueueRemoval says what deleting a queue would do, apart from deleting its messages and history.
+type QueueRemoval struct {
+	Effects []string `json:"effects"` // on its bindings, and on the queues and schedules that send to it
+	Version uint64   `json:"version"` // for if_removal
 }
 
 // HistoryStats holds the size of a queue's history. Absent if the queue keeps no history and has no entries left.

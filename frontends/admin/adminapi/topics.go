@@ -89,7 +89,7 @@ var ListRetainedMessages = Operation[None, RetainedList]{
 			Description: "The order. With published, the newest message comes first.",
 			Schema:      "enum: [topic, published], default: topic",
 		},
-		{Name: "filter", Description: "Topic filter.", Schema: "default: '#'"},
+		{Name: "filter", Description: "Topic filter. Without one, the list also has the topics that start with $."},
 	},
 	Result: "A page of retained messages. A search looks only at their topics.",
 }
@@ -103,6 +103,11 @@ var DeleteRetainedMessages = Operation[None, RetainedDeleted]{
 	Parameters: []Parameter{
 		topicFilter,
 		pageAfter,
+		{
+			Name:        "as_of",
+			Description: "The highest as_of of a dry run. Messages that were published after that run stay.",
+			Type:        "integer",
+		},
 		{
 			Name:        "dry_run",
 			Description: "Only count the messages.",
@@ -240,6 +245,8 @@ type RetainedList struct {
 // RetainedDeleted is the result of deleting one page of retained messages.
 type RetainedDeleted struct {
 	Deleted int `json:"deleted"` // messages that were deleted, or that would be in a dry run
+	// For the parameter as_of. Only a dry run returns it.
+	AsOf int64 `json:"as_of,omitzero"`
 	// The after parameter that continues the deletion. Absent if it is complete.
 	Next string `json:"next,omitempty"`
 	// The right spelling, if the topic has that of another protocol.

@@ -89,6 +89,9 @@ func newDefinitionsImportCommand(std command.Streams, c *command.Client) *cobra.
 func applyImport(
 	ctx context.Context, std command.Streams, c *command.Client, file command.JSONText, plan adminapi.Imported, yes bool,
 ) (res adminapi.Imported, err error) {
+	for _, line := range detailLines(slices.DeleteFunc(plan.Details, onlyAdds)) {
+		command.PrintEscaped(std.Err, "%s\n", line)
+	}
 	what := command.AnnounceOutcome(std.Err, plan.Outcome)
 	if what != "" && !yes {
 		if err := command.Confirm(std, what); err != nil {
@@ -134,11 +137,35 @@ func showImport(std command.Streams, out *command.Output, res adminapi.Imported,
 	case len(res.Passwords)+len(res.Secrets) > 0:
 		command.PrintEscaped(std.Err, "the generated passwords and secrets are shown only once\n")
 	}
+	lines := report
+	if dryRun && len(res.Details) > 0 {
+		lines = detailLines(res.Details)
+	}
 	var t command.Table
-	for _, line := range report {
+	for _, line := range lines {
 		t.Add(line)
 	}
 	return out.Show(res, t, report...)
+}
+
+// onlyAdds reports whether a change neither replaces a value nor widens access.
+func onlyAdds(d adminapi.ChangeDetail) bool {
+	replaces := slices.ContainsFunc(d.Values, func(v adminapi.ValueChange) bool { return v.Old != "" })
+	return !replaces && !d.WidensAccess
+}
+
+// detailLines returns a line for each change, followed by lines with its old and new values.
+func detailLines(details []adminapi.ChangeDetail) (lines []string) {
+	for _, d := range details {
+		if d.WidensAccess {
+			d.Change += " [widens access]"
+		}
+		lines = append(lines, d.Change)
+		for _, v := range d.Values {
+			lines = append(lines, "  "+v.Name+": "+cmp.Or(v.Old, "(none)")+" -> "+cmp.Or(v.New, "(none)"))
+		}
+	}
+	return lines
 }
 
 // sendConfirmed sends a change of definitions. If the broker requires confirmation, it shows why and asks.

@@ -112,6 +112,11 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 	if a.force {
 		resolution = "but --force uses the files' version"
 	}
+	for _, d := range res.Details {
+		if d.WidensAccess {
+			command.PrintEscaped(a.std.Err, "widens access: %s\n", d.Change)
+		}
+	}
 	for _, entry := range res.Conflicts {
 		command.PrintEscaped(a.std.Err, "conflict: %s was changed or removed through the API, %s\n", entry, resolution)
 	}

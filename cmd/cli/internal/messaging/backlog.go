@@ -1,7 +1,9 @@
 package messaging
 
 import (
+	"context"
 	"fmt"
+	"net/url"
 
 	"github.com/spf13/cobra"
 
@@ -15,18 +17,53 @@ func announceBacklog(std command.Streams, c *command.Client) func(*cobra.Command
 		var q adminapi.Queue
 		switch err := command.Call(cmd.Context(), c, command.At(adminapi.GetQueue, name), nil, &q); {
 		case err == nil:
-			command.PrintEscaped(std.Err,
-				"%s: %s would be discarded\n", name, command.MessagesText(q.Stats.Messages, q.Stats.Partial))
-			if h := q.History; h != nil {
-				command.PrintEscaped(std.Err, "%s: its history of %s would be discarded too\n",
-					name, command.MessagesText(h.Entries, q.Stats.Partial))
-			}
+			printBacklog(std, q)
 		case !command.HasExitCode(err, command.ExitNotFound): // a session need not have a queue
 			return fmt.Errorf("cannot count the messages of %s (--yes skips the count): %w", name, err)
 		}
 		return nil
 	}
 }
+
+func printBacklog(std command.Streams, q adminapi.Queue) {
+	command.PrintEscaped(std.Err,
+		"%s: %s would be discarded\n", q.Name, command.MessagesText(q.Stats.Messages, q.Stats.Partial))
+	if h := q.History; h != nil {
+		command.PrintEscaped(std.Err, "%s: its history of %s would be discarded too\n",
+			q.Name, command.MessagesText(h.Entries, q.Stats.Partial))
+	}
+}
+
+// announceRemoval prints what deleting a queue would do. It returns the conditions that keep the deletion from doing more.
+func announceRemoval(ctx context.Context, std command.Streams, c *command.Client, name string) (url.Values, error) {
+	var q adminapi.Queue
+	get := command.At(adminapi.GetQueue, name)
+	err := command.Call(ctx, c, command.With(get, "removal", "true"), nil, &q)
+	if command.HasExitCode(err, command.ExitUsage) { // an earlier release lacks the parameter
+		err = command.Call(ctx, c, get, nil, &q)
+	}
+	if command.HasExitCode(err, command.ExitNotFound) { // the deletion reports it
+		return nil, nil
+	} else if err != nil {
+		return nil, fmt.Errorf("cannot count the messages of %s (--yes skips the count): %w", name, err)
+	}
+	printBacklog(std, q)
+	if q.Removal == nil || q.Internal {
+		return nil, nil
+	}
+	for _, effect := range q.Removal.Effects {
+		command.PrintEscaped(std.Err, "%s: %s\n", name, effect)
+	}
+	conditions := url.Values{"if_version": {fmt.Sprint(q.Version)}, "if_removal": {fmt.Sprint(q.Removal.Version)}}
+	hasEntries := q.History != nil && q.History.Entries > 0
+	if q.Stats.Messages == 0 && !hasEntries && q.Placement == nil {
+		conditions.Set("if_empty", "true")
+	}
+	return conditions, nil
+}
+
+// historyCopiesNote says what erasing entries of a history leaves.
+const historyCopiesNote = "dead letters, replayed copies and backups of these messages stay"
 
 // announceHistory is like announceBacklog for the history of a queue.
 func announceHistory(std command.Streams, c *command.Client) func(*cobra.Command, string) error {
@@ -36,6 +73,7 @@ func announceHistory(std command.Streams, c *command.Client) func(*cobra.Command
 		if h := q.History; err == nil && h != nil {
 			command.PrintEscaped(std.Err, "%s: its history of %s would be discarded\n",
 				name, command.MessagesText(h.Entries, q.Stats.Partial))
+			command.PrintEscaped(std.Err, "%s: %s\n", name, historyCopiesNote)
 		}
 		return err
 	}

@@ -282,10 +282,15 @@ func newQueueSetCommand(std command.Streams, c *command.Client) *cobra.Command {
 }
 
 func newQueueRemoveCommand(std command.Streams, c *command.Client) *cobra.Command {
-	remove := func(cmd *cobra.Command, name string) error {
-		return command.Call(cmd.Context(), c, command.At(adminapi.DeleteQueue, name), nil, nil)
+	conditions := map[string]url.Values{} // by queue
+	announce := func(cmd *cobra.Command, name string) (err error) {
+		conditions[name], err = announceRemoval(cmd.Context(), std, c, name)
+		return err
 	}
-	announce := announceBacklog(std, c)
+	remove := func(cmd *cobra.Command, name string) error {
+		op := command.WithQuery(command.At(adminapi.DeleteQueue, name), conditions[name])
+		return command.Call(cmd.Context(), c, op, nil, nil)
+	}
 	const short = "Delete queues with their messages and history"
 	cmd := command.NewDestructiveCommand(std, "rm NAME...", short, "delete", announce, remove)
 	cmd.Long = "--if-empty needs no confirmation. " +

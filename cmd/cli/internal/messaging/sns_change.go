@@ -45,9 +45,29 @@ func newSNSCreateCommand(std command.Streams, c *command.Client) *cobra.Command 
 }
 
 func newSNSRemoveCommand(std command.Streams, c *command.Client) *cobra.Command {
+	conditions := map[string]url.Values{} // by topic; they keep the removal from taking more than was announced
+	announce := func(cmd *cobra.Command, name string) error {
+		topics, err := fetchSNSTopics(cmd.Context(), c, url.Values{"name": {strings.TrimPrefix(name, "sns/")}})
+		if err != nil {
+			return err
+		}
+		if len(topics) != 1 {
+			return errNoSNSTopic(name)
+		}
+		var backlog int64
+		for _, sub := range topics[0].Subscriptions {
+			backlog += sub.Backlog
+		}
+		command.PrintEscaped(std.Err, "%s: its subscriptions (%d now) would be removed, with %s waiting for HTTP endpoints\n",
+			name, topics[0].SubscriptionCount, command.MessagesText(backlog, false))
+		if version := topics[0].SubscriptionsVersion; version != 0 { // an earlier release has none
+			conditions[name] = url.Values{"if_subscriptions": {fmt.Sprint(version)}}
+		}
+		return nil
+	}
 	remove := func(cmd *cobra.Command, name string) error {
 		op := snsChange[adminapi.None, adminapi.None](http.MethodDelete, name, "")
-		err := command.Call(cmd.Context(), c, op, nil, nil)
+		err := command.Call(cmd.Context(), c, command.WithQuery(op, conditions[name]), nil, nil)
 		if err == nil {
 			command.PrintEscaped(std.Err, "removed SNS topic %s\n", name)
 		}
@@ -55,7 +75,7 @@ func newSNSRemoveCommand(std command.Streams, c *command.Client) *cobra.Command 
 	}
 	const short = "Remove SNS topics, their subscriptions and the messages that wait for HTTP endpoints"
 	return command.NewDestructiveCommand(std,
-		"rm NAME...", short, "remove the SNS topic and all subscriptions of", nil, remove)
+		"rm NAME...", short, "remove the SNS topic and all subscriptions of", announce, remove)
 }
 
 func newSNSSubscribeCommand(std command.Streams, c *command.Client) *cobra.Command {

@@ -118,6 +118,9 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			return command.Failf(command.ExitNotFound, "no message in %s matches", m.sourceText(source))
 		}
 
+		if m.req.History && m.req.Delete {
+			command.PrintEscaped(m.std.Err, "%s\n", historyCopiesNote)
+		}
 		if err := command.Confirm(m.std, what); err != nil {
 			return err
 		}

@@ -159,7 +159,7 @@ func newTopicRetainedCommand(std command.Streams, c *command.Client) *cobra.Comm
 	cmd := &cobra.Command{
 		Use:   "retained [FILTER]",
 		Short: "Show the retained messages of the topics that match a filter",
-		Long:  "Without a filter, shows all topics except those that start with $.",
+		Long:  "Without a filter, shows all topics. Unlike the filter #, that includes those that start with $.",
 		Args:  cobra.MaximumNArgs(1),
 	}
 	out := command.AddOutput(cmd, std.Out, "table")
@@ -204,8 +204,9 @@ func newTopicRemoveRetainedCommand(std command.Streams, c *command.Client) *cobr
 	dryRun := cmd.Flags().Bool("dry-run", false, "only count the messages")
 	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
 		command.Warn(std.Err, match.TopicHint(args[0]))
+		query := url.Values{"filter": {args[0]}}
 		if *dryRun || !*yes {
-			n, err := deleteRetained(cmd.Context(), c, args[0], true)
+			n, asOf, err := deleteRetained(cmd.Context(), c, url.Values{"filter": {args[0]}, "dry_run": {"true"}})
 			if err != nil {
 				return err
 			}
@@ -221,9 +222,12 @@ func newTopicRemoveRetainedCommand(std command.Streams, c *command.Client) *cobr
 			if err := command.Confirm(std, what); err != nil {
 				return err
 			}
+			if asOf != 0 { // an earlier release has none
+				query.Set("as_of", strconv.FormatInt(asOf, 10))
+			}
 		}
 
-		n, err := deleteRetained(cmd.Context(), c, args[0], false)
+		n, _, err := deleteRetained(cmd.Context(), c, query)
 		if err == nil || n > 0 {
 			command.PrintEscaped(std.Out, "Retained messages deleted: %d\n", n)
 		}
@@ -232,14 +236,16 @@ func newTopicRemoveRetainedCommand(std command.Streams, c *command.Client) *cobr
 	return cmd
 }
 
-// deleteRetained deletes or counts all retained messages that match a filter. It returns their number so far.
-func deleteRetained(ctx context.Context, c *command.Client, filter string, dryRun bool) (n int, err error) {
-	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
+// deleteRetained deletes or counts all retained messages that a query selects. It returns their number so far, and for
+// a dry run the value of the parameter as_of.
+func deleteRetained(ctx context.Context, c *command.Client, query url.Values) (n int, asOf int64, err error) {
+	for {
 		var res adminapi.RetainedDeleted
 		err := command.Call(ctx, c, command.WithQuery(adminapi.DeleteRetainedMessages, query), nil, &res)
 		n += res.Deleted
+		asOf = max(asOf, res.AsOf)
 		if err != nil || res.Next == "" {
-			return n, err
+			return n, asOf, err
 		}
 		query.Set("after", res.Next)
 	}
