@@ -23,15 +23,17 @@ import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
 import { queuesPage } from './queuespage.js';
 import { schedulesPage } from './schedulespage.js';
+import { hasSecrets } from './secrets.js';
 import { shardsPage } from './shardspage.js';
 import { snsPage } from './snspage.js';
 import { topicsPage } from './topicspage.js';
+import { keepTraceOf } from './trace.js';
 import { usersPage } from './userspage.js';
 
 const pollInterval = 2000; // milliseconds
-const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
-// If polls are slow, poll less often: the pause after a poll is at least this many times the poll's duration.
-const slowPollFactor = 10;
+// Polls pause for longer if they are slow or fail, but not for much longer: that is when an operator is watching.
+const maxPollInterval = 4000;
+const overdueAfter = 4000; // milliseconds after which the page says that it is waiting for a poll
 const describeInterval = 30_000; // nodes can join, and a load balancer can switch to another node
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
@@ -80,10 +82,10 @@ function show() {
   const page = pages.find((p) => p.at === parts[0]);
   open.end.abort();
   open = { end: new AbortController() };
-  // A change can bring up the login page, which must not hide the credentials that the change has generated.
-  if (!loggedOut || !document.querySelector('#notice .generated')) clearNotice();
+  clearNotice();
   closeDialogs();
-  if (loggedOut) Object.assign(open, loginPage());
+  keepTraceOf(!loggedOut && parts[0] === 'queues' ? parts[1] : undefined);
+  if (loggedOut) Object.assign(open, loginPage(afterLogin));
   else if (page) Object.assign(open, page.open(parts.slice(1), new URLSearchParams(query), { node, refresh: wake }));
   else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
   document.title = `${open.title} – LeaseMQ`;
@@ -94,6 +96,18 @@ function show() {
   if (open.poll) setTimeout(draw, renderDelay, open);
   else draw(open);
   wake();
+}
+
+// afterLogin starts the console again. A reload would lose the secrets that are on the screen.
+function afterLogin() {
+  if (!hasSecrets()) {
+    location.reload();
+    return;
+  }
+  for (const key of Object.keys(identity)) delete identity[key];
+  loggedOut = false;
+  show();
+  loop();
 }
 
 // draw shows a page in place of the previous one. To avoid flicker, it is called only once the new page has loaded its
@@ -114,6 +128,7 @@ async function loop() {
     const page = open;
     due = false;
     const began = performance.now();
+    const overdue = setTimeout(showOverdue, overdueAfter, new Date());
     try {
       // If authentication is on, reload the user's identity on every poll. The user's role can change at any time, and a
       // login in another browser tab replaces the CSRF token.
@@ -135,7 +150,7 @@ async function loop() {
         document.body.dataset.role = 'none';
         show();
         if (err.status === 403) failureNotice(err); // the user has a valid client certificate but no admin role
-        return; // stop polling; a successful login reloads the page
+        return; // stop polling until afterLogin
       }
       if (isOffline(err)) {
         offlineSince ??= new Date();
@@ -150,6 +165,8 @@ async function loop() {
       } else {
         console.error(err);
       }
+    } finally {
+      clearTimeout(overdue);
     }
     open.navigation.update();
     draw(page);
@@ -160,13 +177,21 @@ async function loop() {
       elsewhere.update(node.cluster);
     }
     const took = performance.now() - began;
-    wait = offlineSince ? Math.min(maxPollInterval, wait * 1.5) : Math.max(pollInterval, slowPollFactor * took);
+    wait = Math.min(maxPollInterval, offlineSince ? wait * 1.5 : Math.max(pollInterval, took));
     if (page === open) await pause(wait);
     while (document.hidden) {
       due = false;
       await pause(maxPollInterval);
     }
   }
+}
+
+// showOverdue warns that a poll which began at the given time has no response yet.
+function showOverdue(began) {
+  if (!link.hidden) return;
+  link.hidden = false;
+  setText(since, `Waiting for the broker since ${began.toLocaleTimeString('sv')}. The data shown may be out of date.`);
+  elsewhere.update(node.cluster);
 }
 
 // isOffline reports whether an error means that the node did not respond, to the browser or to a reverse proxy.
@@ -195,9 +220,10 @@ async function describe(signal) {
 }
 
 addEventListener('hashchange', show);
-// Leaving the console would lose the result of a sent change, so the browser asks first. A login reloads the page itself.
+// Leaving the console would lose a generated secret or the result of a sent change, so the browser asks first. A login
+// reloads the page itself.
 addEventListener('beforeunload', (e) => {
-  if (document.querySelector('dialog[closedby], main form[aria-busy="true"]:not(.login *)')) e.preventDefault();
+  if (hasSecrets() || document.querySelector('dialog[closedby], main form[aria-busy="true"]:not(.login *)')) e.preventDefault();
 });
 document.querySelector('.skip').addEventListener('click', (e) => {
   e.preventDefault(); // the fragment would be taken for a page

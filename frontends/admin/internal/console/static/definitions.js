@@ -2,10 +2,11 @@
 
 import { queryString, saveIf } from './api.js';
 import { el } from './dom.js';
-import { button, code, row } from './components.js';
+import { button, row } from './components.js';
 import { dialog } from './dialog.js';
 import { confirmEffects, confirmEstimate } from './discards.js';
 import { pagedList } from './list.js';
+import { showSecrets } from './secrets.js';
 
 // readOnly reports whether an entry comes from a file of a standalone broker. Only a cluster node reports an ack mode.
 export const readOnly = (app, source) => !!source?.file && !app.node.ack;
@@ -58,22 +59,29 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
     refresh();
     const pending = [...result.pending_shards.map((n) => `shard ${n}`), ...result.pending_nodes.map((n) => `node ${n}`)];
     const warnings = pending.length ? [...result.warnings, `the change is stored, but not yet in effect on ${pending.join(', ')}`] : result.warnings;
-    const generated = ['password', 'secret'].find((name) => result[name]);
-    const login = result.admin_login;
-    return el('span', { class: generated || login ? 'result generated' : 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
-      generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node],
-      login && [el('strong', {}, `The console now requires a login. Copy the password of the new administrator ${login.user}. It is shown only once.`),
-        code(login.password, 'Password of the administrator').node]);
+    showSecrets(done(), result);
+    return el('span', { class: 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)));
   },
 });
 
 // saveConfirmed is like saveIf for a change of definitions. If the broker requires confirmation, it shows why and asks.
 export async function saveConfirmed(method, endpoint, version, body, parameters = {}) {
   const send = (query) => saveIf(method, endpoint + queryString({ ...parameters, ...query }), version, body);
-  const { discards, effects } = await send({ dry_run: true });
-  if (effects) await confirmEffects(effects);
-  if (discards) await confirmEstimate(discards);
-  return send({ discard: !!(discards || effects) });
+  let plan = await send({ dry_run: true });
+  // More can come to depend on the change while the user reads, so the question is repeated until its subject stays the same.
+  for (let agreed = subject({}); subject(plan) !== agreed && (plan.effects || plan.discards);) {
+    if (plan.effects) await confirmEffects(plan.effects);
+    if (plan.discards) await confirmEstimate(plan.discards);
+    agreed = subject(plan);
+    plan = await send({ dry_run: true });
+  }
+  return send({ discard: !!(plan.discards || plan.effects) });
+}
+
+// subject returns what a confirmation is about. It leaves out numbers, which change with the traffic.
+export function subject({ effects = [], discards }) {
+  const losses = discards?.queues.map((q) => `${q.queue} ${q.setting}`) ?? [];
+  return JSON.stringify([effects.map((effect) => effect.replace(/\b\d+ /g, '')).toSorted(), losses.toSorted(), discards?.partial]);
 }
 
 // versionOf returns the version of the entry that a form was filled from. The empty entry of a new form has version 0.

@@ -2,8 +2,8 @@
 
 import { get, identity, queryString, request } from './api.js';
 import { el } from './dom.js';
-import { code, empty, field } from './components.js';
-import { changeDialog } from './definitions.js';
+import { empty, field } from './components.js';
+import { changeDialog, subject } from './definitions.js';
 import { form, withWarning } from './dialog.js';
 import { cli, plural } from './format.js';
 import { saveFile } from './transfer.js';
@@ -76,19 +76,20 @@ function importDialog(app, name, send, plan) {
       result = await send({ discard: needsConsent(plan) });
       return result;
     },
-    done: () => [`Imported ${name}: ${plural(result.changes.length, 'change')}.`, credentials(result)],
+    done: () => `Imported ${name}: ${plural(result.changes.length, 'change')}.`,
   });
 }
 
 const needsConsent = (plan) => !!(plan.discards || plan.effects);
 
-// summary returns what a user agrees to. It leaves out the numbers of discarded messages, which change with the traffic.
-function summary({ changes, effects = [], discards }) {
-  const losses = discards?.queues.map((q) => `${q.queue} ${q.setting}`) ?? [];
-  return JSON.stringify([changes.toSorted(), effects.toSorted(), losses.toSorted(), discards?.partial]);
-}
+// detailsOf returns the changes of a plan. A primary of an earlier release lists them without details.
+const detailsOf = (plan) => plan.details ?? plan.changes.map((change) => ({ change }));
 
-function describe({ changes, warnings, effects = [], discards, new_users: users = [], new_access_keys: keys = [] }) {
+// summary returns what a user agrees to.
+const summary = (plan) => detailsOf(plan).map((d) => JSON.stringify(d)).toSorted().join() + subject(plan);
+
+function describe(plan) {
+  const { changes, warnings, effects = [], discards, new_users: users = [], new_access_keys: keys = [] } = plan;
   const cautions = [...effects, ...warnings];
   for (const q of discards?.queues ?? []) {
     cautions.push(`the ${q.setting} of ${q.queue} will discard about ${plural(q.messages, 'message')}`);
@@ -96,16 +97,17 @@ function describe({ changes, warnings, effects = [], discards, new_users: users 
   if (discards?.partial) cautions.push('some messages cannot be counted now, and may be discarded');
   if (users.length || keys.length) cautions.push('new users and access keys get generated credentials, which are shown only once');
   return [
-    el('p', {}, `The import makes ${plural(changes.length, 'change')}.`), code(changes.join('\n'), 'Changes').node,
+    el('p', {}, `The import makes ${plural(changes.length, 'change')}.`), changeList(detailsOf(plan)),
     ...cautions.map((text) => el('p', { class: 'warning' }, `${text[0].toUpperCase()}${text.slice(1)}.`)),
   ];
 }
 
-function credentials({ passwords = {}, secrets = {} }) {
-  const lines = [
-    ...Object.entries(passwords).map(([user, password]) => `password of user ${user}: ${password}`),
-    ...Object.entries(secrets).map(([id, secret]) => `secret of access key ${id}: ${secret}`),
-  ];
-  return lines.length > 0 && el('span', { class: 'result generated' },
-    el('strong', {}, 'Copy these credentials now. They are shown only once.'), code(lines.join('\n'), 'Generated credentials').node);
+// changeList shows the changes with their old and new values. Those that widen access come first.
+function changeList(details) {
+  const value = ({ name, old, new: next }) => el('div', {}, `${name}: ${old ?? '(none)'} → ${next ?? '(none)'}`);
+  const item = ({ change, values = [], widens_access: widens }) => el('li', {},
+    change, widens && [' ', el('strong', { class: 'failing' }, 'widens access')], values.map(value));
+  const list = el('ul', { class: 'changes', tabindex: 0, 'aria-label': 'Changes' });
+  for (const d of details.toSorted((x, y) => !!y.widens_access - !!x.widens_access)) list.append(item(d));
+  return list;
 }

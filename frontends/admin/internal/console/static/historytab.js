@@ -14,6 +14,7 @@ import { bytes, cli, plural, timestamp } from './format.js';
 const columns = ['Message', 'Finished', 'Outcome', 'By', '#Attempts'];
 const noun = ['entry', 'entries'];
 const entries = (n) => plural(n, ...noun);
+const copiesStay = 'Dead letters, replayed copies and backups of these messages stay.';
 const historyOf = (q) => q.history ?? { entries: 0 };
 
 export function historyTab(name, app, queue, query) {
@@ -66,13 +67,13 @@ function replay(name, chosen) {
 
 const erase = (name, filter, refresh) => taskDialog(name, { filter, history: true, delete: true }, refresh, {
   title: `Erase from the history of ${name}`, label: 'Erase entries', done: 'erased',
-  about: 'An erased entry cannot be found or replayed. This cannot be undone.',
+  about: `An erased entry cannot be found or replayed. ${copiesStay} This cannot be undone.`,
   command: (flags) => cli('queue rm-message', [name], { history: true, ...flags }),
 });
 
 const purge = ({ name, now }, refresh) => dialog({
   title: `Purge the history of ${name}`, label: 'Purge entries', danger: true, typed: name,
-  about: `The whole history (${entries(historyOf(now).entries)} now) will be erased. The messages in the queue stay. This cannot be undone.`,
+  about: `The whole history (${entries(historyOf(now).entries)} now) will be erased. The messages in the queue stay. ${copiesStay} This cannot be undone.`,
   command: () => cli('queue purge', [name], { history: true }),
   async run() {
     await request('POST', `${path('queues', name, 'purge')}?history=true`);

@@ -3,7 +3,8 @@
 import { get, identity, request } from './api.js';
 import { el, fill } from './dom.js';
 import { button, field, problem, text } from './components.js';
-import { failureNotice, form } from './dialog.js';
+import { failureNotice, form, notice } from './dialog.js';
+import { hasSecrets } from './secrets.js';
 
 const consoleURL = new URL('.', location.href).href;
 const returnKey = 'page before login';
@@ -52,7 +53,8 @@ export function finishSingleSignOn() {
   }
 }
 
-export function loginPage() {
+// loginPage calls done once the user has logged in with a password or token.
+export function loginPage(done) {
   const user = text({ name: 'username', autocomplete: 'username', autofocus: true });
   const password = text({ name: 'password', type: 'password', autocomplete: 'current-password', required: true });
   return {
@@ -63,7 +65,7 @@ export function loginPage() {
       command: () => '',
       async run() {
         await request('POST', 'login', { user: user.value, password: password.value });
-        location.reload();
+        done();
       },
     })),
   };
@@ -84,4 +86,7 @@ export async function identify(signal) {
   return changed;
 }
 
-const logOut = () => request('DELETE', 'login').then(() => location.reload(), (err) => failureNotice(err));
+function logOut() {
+  if (hasSecrets()) notice('Save and dismiss the generated credentials first, because logging out removes them.');
+  else request('DELETE', 'login').then(() => location.reload(), (err) => failureNotice(err));
+}

@@ -1,6 +1,6 @@
 // The queue page shows one queue's statistics and actions. Each tab has its own URL.
 
-import { canReadMessages, request, get, path, saveIf } from './api.js';
+import { canReadMessages, request, get, path, queryString, saveIf } from './api.js';
 import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
@@ -9,9 +9,10 @@ import { historyTab } from './historytab.js';
 import { messagesTab } from './messagestab.js';
 import { tasksTab, moveDialog } from './taskstab.js';
 import { button, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
-import { dialog, navigate } from './dialog.js';
+import { dialog, failureNotice, navigate } from './dialog.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
+import { showSNSSources } from './snspage.js';
 import { addressTable } from './connect.js';
 import { bindingsTab } from './topicspage.js';
 import { traceTab } from './trace.js';
@@ -74,7 +75,7 @@ export function queuePage(name, at = '', query, app) {
     pauseButton,
     button('Move messages', () => moveDialog(name, !!queue.now?.dead_letter_sources)),
     button('Purge', () => purge(queue, reload)),
-    button('Delete queue', () => deleteQueue(queue)));
+    button('Delete queue', () => deleteQueue(name, app.node).catch(failureNotice)));
   return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
 }
 
@@ -101,7 +102,7 @@ const depthSuffix = ({ now }) => (now ? ` (${atLeast(now.stats, count(now.stats.
 const historyWarning = ({ now }) => (now?.history ? ` The queue's history (${plural(now.history.entries, 'entry', 'entries')} now) will be deleted too.` : '');
 
 const purge = (queue, refresh, { name } = queue) => dialog({
-  title: `Purge ${name}`, about: `All messages${depthSuffix(queue)} will be deleted, including those in flight.${historyWarning(queue)} This cannot be undone.`,
+  title: `Purge ${name}`, about: `All messages${depthSuffix(queue)} will be deleted, including those in flight and those that arrive until you confirm.${historyWarning(queue)} This cannot be undone.`,
   label: 'Purge messages', danger: true, typed: name,
   command: () => cli('queue purge', [name]),
   async run() {
@@ -126,16 +127,32 @@ function pause({ name, now }, refresh) {
   });
 }
 
-const deleteQueue = (queue, { name, now: shown } = queue) => dialog({
-  title: `Delete ${name}`, about: `The queue, its messages${depthSuffix(queue)} and its bindings will be deleted.${historyWarning(queue)} This cannot be undone.`,
-  label: 'Delete', danger: true, typed: name,
-  command: () => cli('queue rm', [name]),
-  async run() {
-    await saveIf('DELETE', path('queues', name), shown?.internal ? undefined : shown?.version);
-    navigate('#/queues');
-    return `Deleted the queue ${name}.`;
-  },
-});
+// deleteQueue says what depends on the queue now. The broker refuses the deletion if that has changed, or if a queue that
+// was empty has got messages.
+async function deleteQueue(name, node) {
+  const now = await get(path('queues', name), { removal: true });
+  const sns = el('span');
+  const fedBySNS = node.sns?.enabled && await showSNSSources(sns, name);
+  const isEmpty = !now.stats.messages && !now.history?.entries && !now.placement && !now.internal;
+  const messages = isEmpty ? 'The queue is empty, and will be deleted.'
+    : `The queue and all its messages${depthSuffix({ now })} will be deleted, including those that arrive until you confirm.`;
+  const effects = now.removal.effects.map((effect) => `${effect[0].toUpperCase()}${effect.slice(1)}.`);
+  const conditions = now.internal ? {} : { if_removal: now.removal.version, if_empty: isEmpty };
+  dialog({
+    title: `Delete ${name}`, label: 'Delete', danger: true, typed: name,
+    about: [`${messages}${historyWarning({ now })} This cannot be undone.`, ...effects, ...(fedBySNS ? [sns] : []),
+      ...(now.internal ? ['If the queue belongs to a session or a durable subscription, that is deleted too.'] : [])],
+    command: () => cli('queue rm', [name]),
+    async run() {
+      await saveIf('DELETE', path('queues', name) + queryString(conditions), now.internal ? undefined : now.version).catch((err) => {
+        if (err.code === 'queue_not_empty') err.message = 'Nothing was deleted, because the queue is no longer empty. Cancel, and look at its messages.';
+        throw err;
+      });
+      navigate('#/queues');
+      return `Deleted the queue ${name}.`;
+    },
+  });
+}
 
 function chartsTab(name) {
   const charts = [

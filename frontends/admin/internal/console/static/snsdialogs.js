@@ -1,6 +1,6 @@
 // Dialogs that create, edit and remove SNS topics and subscriptions.
 
-import { APIError, path, saveIf } from './api.js';
+import { APIError, path, queryString, saveIf } from './api.js';
 import { el } from './dom.js';
 import { choice, field, text } from './components.js';
 import { dialog, navigate, withWarning } from './dialog.js';
@@ -8,6 +8,9 @@ import { cli, plural } from './format.js';
 
 // snsPath returns the API endpoint of the SNS topics, or of something below them.
 export const snsPath = (...parts) => path('plugins', 'sns', 'topics', ...parts);
+
+// endpointName names a subscription. A URL comes without its path, which can be a secret, so it needs the ID to be unique.
+const endpointName = ({ protocol, endpoint, id }) => (protocol.startsWith('http') ? `${endpoint} (webhook ${id})` : endpoint);
 
 // topicDialog edits a topic, or creates one if the topic has no name.
 export function topicDialog(topic, refresh) {
@@ -42,14 +45,14 @@ export function topicDialog(topic, refresh) {
   });
 }
 
-export function removeTopicDialog({ name, version, subscription_count: subscriptions }) {
+export function removeTopicDialog({ name, version, subscription_count: subscriptions, subscriptions_version: seen }) {
   dialog({
     title: `Remove SNS topic ${name}`, label: 'Remove', danger: true, typed: subscriptions ? name : undefined,
     about: `This removes all of its subscriptions; it now has ${plural(subscriptions, 'subscription')}. ` +
       'Queues keep their messages. Messages that wait for an HTTP endpoint are deleted.',
     command: () => cli('sns rm', [name]),
     async run() {
-      await saveIf('DELETE', snsPath(name), version);
+      await saveIf('DELETE', snsPath(name) + queryString({ if_subscriptions: seen }), version);
       navigate('#/sns');
       return `Removed SNS topic ${name}.`;
     },
@@ -75,15 +78,15 @@ export function subscriptionDialog(topic, sub, refresh) {
     refresh();
     const missing = added.queue_missing && 'the queue does not exist, so it gets no messages';
     const pending = added.state === 'pending' && 'the endpoint gets no messages until it confirms the subscription';
-    return withWarning(`Subscribed ${added.endpoint} to ${topic}.`, missing || pending);
+    return withWarning(`Subscribed ${endpointName(added)} to ${topic}.`, missing || pending);
   }
   async function save() {
     await saveIf('PUT', snsPath(topic, 'subscriptions', sub.id), sub.version, settings());
     refresh();
-    return `Saved the subscription of ${sub.endpoint}.`;
+    return `Saved the subscription of ${endpointName(sub)}.`;
   }
   dialog({
-    title: sub.id ? `Edit the subscription of ${sub.endpoint}` : `Subscribe to ${topic}`,
+    title: sub.id ? `Edit the subscription of ${endpointName(sub)}` : `Subscribe to ${topic}`,
     label: sub.id ? 'Save' : 'Subscribe',
     fields: [
       !sub.id && field('Queue or URL', endpoint, 'The host of a URL must be in the setting sns.allowed_endpoints.'),
@@ -105,31 +108,33 @@ function throwWithLabel(err) {
   throw err;
 }
 
-export function unsubscribeDialog(topic, { id, version, protocol, endpoint, backlog = 0 }, refresh) {
+export function unsubscribeDialog(topic, sub, refresh) {
+  const { id, version, protocol, endpoint, backlog = 0 } = sub;
   const effect = protocol.startsWith('http')
     ? `Its backlog, now ${plural(backlog, 'message')}, is deleted.`
     : 'The messages that it has received stay.';
   dialog({
-    title: `Unsubscribe ${endpoint}`, label: 'Unsubscribe', danger: true,
+    title: `Unsubscribe ${endpointName(sub)}`, label: 'Unsubscribe', danger: true,
     about: `It gets no more messages from ${topic}. ${effect}`,
     command: () => cli('sns unsubscribe', [topic, protocol === 'sqs' ? endpoint : id]),
     async run() {
       await saveIf('DELETE', snsPath(topic, 'subscriptions', id), version);
       refresh();
-      return `Unsubscribed ${endpoint} from ${topic}.`;
+      return `Unsubscribed ${endpointName(sub)} from ${topic}.`;
     },
   });
 }
 
-export function resumeDialog(topic, { id, version, endpoint, paused, backlog = 0 }, refresh) {
+export function resumeDialog(topic, sub, refresh) {
+  const { id, version, paused, backlog = 0 } = sub;
   dialog({
-    title: `Resume ${endpoint}`, label: 'Resume',
+    title: `Resume ${endpointName(sub)}`, label: 'Resume',
     about: `It is paused, because ${paused}. You become its operator, and it gets its backlog, now ${plural(backlog, 'message')}.`,
     command: () => cli('sns resume', [topic, id]),
     async run() {
       await saveIf('POST', snsPath(topic, 'subscriptions', id, 'resume'), version, {});
       refresh();
-      return `Resumed ${endpoint}.`;
+      return `Resumed ${endpointName(sub)}.`;
     },
   });
 }

@@ -46,7 +46,8 @@ function topicPage(name, query, { refresh }) {
     orders: { Endpoint: 'endpoint', '#Delivered': 'delivered', '#Failed': 'failed' }, sorted: 'endpoint',
     key: (s) => `${s.id} ${s.dead_letter_queue}`, makeRow: (s) => subscriptionRow(name, s, refresh),
   });
-  const about = el('p', { class: 'about' }, 'Only HTTP and HTTPS subscriptions have a backlog. ' +
+  const about = el('p', { class: 'about' }, 'A URL is shown without its path, which can be a secret. Search for the ID of a webhook to find it. ' +
+    'Only HTTP and HTTPS subscriptions have a backlog. ' +
     'Their counts include confirmation requests, and start at zero after a restart or failover.');
   const content = el('div', { class: 'stack' },
     el('div', { class: 'same' }, el('span', {}, 'ARN'), arn.node), actions, list.nodes, about);
@@ -86,7 +87,8 @@ function subscriptionRow(topic, sub, refresh) {
   const filter = el('code', { class: 'filter-policy' });
   const error = el('span', { class: 'last-error' });
   const http = protocol.startsWith('http');
-  const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(endpoint) : endpoint);
+  const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(endpoint) : endpoint,
+    http && [' ', el('small', { class: 'source' }, `webhook ${sub.id}`)]);
   const edit = button('Edit', () => subscriptionDialog(topic, latest, refresh));
   const resume = button('Resume', () => resumeDialog(topic, latest, refresh));
   const remove = button('Unsubscribe', () => unsubscribeDialog(topic, latest, refresh));

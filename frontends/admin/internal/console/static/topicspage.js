@@ -1,6 +1,6 @@
 // The Topics page shows bindings, subscriptions, retained messages and live messages. Each tab has its own URL.
 
-import { canReadMessages, request, saveIf } from './api.js';
+import { canReadMessages, queryString, request, saveIf } from './api.js';
 import { el } from './dom.js';
 import { publishDialog } from './send.js';
 import { button, empty, field, link, queueHash, queueLink, row, text } from './components.js';
@@ -132,25 +132,31 @@ function retainedTab(query, app) {
   } };
 }
 
-// deleteRetained deletes or counts all retained messages that match a filter, and returns their number.
-async function deleteRetained(filter, dryRun) {
-  let n = 0;
+// deleteRetained deletes or counts all retained messages that a query selects. It returns their number, and for a dry run
+// the value of the parameter as_of.
+async function deleteRetained(query) {
+  const total = { n: 0, asOf: 0 };
   for (let after = ''; after !== undefined;) {
-    const page = await request('DELETE', `topics/retained?${new URLSearchParams({ filter, after, dry_run: dryRun })}`);
-    [n, after] = [n + page.deleted, page.next];
+    const page = await request('DELETE', `topics/retained${queryString({ ...query, after })}`);
+    total.n += page.deleted;
+    total.asOf = Math.max(total.asOf, page.as_of ?? 0);
+    after = page.next;
   }
-  return n;
+  return total;
 }
 
 async function confirmDelete(filter, refresh) {
-  const n = await deleteRetained(filter, true);
-  if (!n) return notice(`No retained messages match ${filter}.`);
+  const { n, asOf } = await deleteRetained({ filter, dry_run: true });
+  const hidden = /^[#+]/.test(filter) ? ' This filter does not match topics that start with $.' : '';
+  if (!n) return notice(`No retained messages match ${filter}.${hidden}`);
   return dialog({
     title: 'Delete retained messages', label: 'Delete', danger: true, typed: filter,
-    about: `${plural(n, 'retained message')} matching ${filter} will be deleted. Subscribers receive nothing. This cannot be undone.`,
+    about: [`${plural(n, 'retained message')} matching ${filter} will be deleted. Those that are published from now on stay.${hidden}`,
+      'Subscribers receive nothing. This cannot be undone.'],
     command: () => cli('topic rm-retained', [filter]),
     async run() {
-      return `Deleted ${plural(await deleteRetained(filter, false).finally(refresh), 'retained message')}.`;
+      const deleted = await deleteRetained({ filter, as_of: asOf || '' }).finally(refresh);
+      return `Deleted ${plural(deleted.n, 'retained message')}.`;
     },
   });
 }

@@ -115,7 +115,18 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
 
 const list = (...parts) => parts.filter(Boolean).join(', ');
 
-export function traceTab(name) {
+let kept; // the Trace tab of the open queue, whose trace goes on while another tab of that queue is shown
+
+// keepTraceOf ends the trace of any queue but the named one.
+export function keepTraceOf(name) {
+  if (!kept || kept.name === name) return;
+  kept.left.abort();
+  kept = undefined;
+}
+
+export const traceTab = (name) => (kept ??= newTraceTab(name));
+
+function newTraceTab(name) {
   const left = new AbortController();
   const view = traceView({
     label: 'Start tracing', seconds: 600, query: { queue: name }, closed: left.signal,
@@ -133,14 +144,14 @@ export function traceTab(name) {
     view.setFilter(filter.value);
     command.setText(commandFor(filter.value));
   } });
-  const leave = () => left.abort();
   return {
+    name,
+    left,
     node: el('div', { class: 'stack trace' },
       el('p', { class: 'about' }, 'A trace shows for ten minutes which messages arrive, and who takes them. It consumes nothing. ',
         'If a message from a topic does not appear, ', link('#/topics/live', 'watch the topics'), '.'),
       el('div', { class: 'tools' }, filter, view.toggle), view.nodes,
       el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
-    poll: (signal) => signal.addEventListener('abort', leave),
   };
 }
 

@@ -49,7 +49,8 @@ function removeUser(app, user) {
   const keep = el('input', { type: 'checkbox' });
   changeDialog(app, {
     title: `Remove user ${user.name}`, label: 'Remove', danger: true,
-    about: 'This removes the password, role and access keys, and closes their connections. To also refuse JWTs and certificates, disable the user.',
+    about: ['This removes the password, role, access keys, allow rules and group memberships, and closes the connections of this user. Deny rules and quotas stay.',
+      'To also refuse JWTs and certificates, disable the user.'],
     fields: [field('Keep webhooks running', keep, 'The webhooks that this user has subscribed as an operator become yours. Otherwise, they pause.')],
     command: () => cli('user rm', [user.name], { 'keep-webhooks': keep.checked }),
     send: () => saveConfirmed('DELETE', path('users', user.name), versionOf(user), undefined, keep.checked ? { keep_webhooks: true } : {}),
@@ -206,7 +207,7 @@ function permissionsTab(app) {
     cells: (p) => [p.name, textLines(p.rules), p.members?.join(', ')],
     tools: [['Set permissions', () => editPermission(app, {})]],
     actions: (p) => (readOnly(app, p.source) ? [] : [['Edit', () => editPermission(app, p)], removal(app, p, {
-      what: `the permissions of ${p.name}`, endpoint: path('permissions', p.name), command: cli('acl rm', [p.name]), about: 'The change also applies to connected clients.',
+      what: `the permissions of ${p.name}`, endpoint: path('permissions', p.name), command: cli('acl rm', [p.name]), about: 'Its allow rules and deny rules both end, so this can also widen access. The change applies to connected clients too.',
     })]),
   };
 }
