@@ -1117,7 +1117,7 @@ async function checkAllPages() {
   await accessible("the SNS topics");
   await page.getByRole("link", { name: "events", exact: true }).click();
   await page.getByRole("row", { name: "sqs nowhere queue missing envelope" }).getByText('["<b>new</b>"]').waitFor();
-  await page.getByRole("row", { name: "http://127.0.0.1:1 pending" }).getByText("sns.allowed_endpoints").waitFor();
+  await page.getByRole("row", { name: /http:\/\/127\.0\.0\.1:1 webhook [0-9a-f]{16} pending/ }).getByText("sns.allowed_endpoints").waitFor();
   await accessible("the subscriptions of an SNS topic");
   await fitsPhone("the subscriptions of an SNS topic");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
