@@ -138,8 +138,8 @@ func (m method[In, Out]) start(k *conn, c *core.Client, in In, done func(Out, er
 }
 
 func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error)) error {
-	if !k.hello.Format8 && needsFormat8(&req.Body) {
-		return fmt.Errorf("%w: shard %d runs an earlier version", core.ErrUpgradePending, k.shard)
+	if err := k.checkUnderstood(&req.Body); err != nil {
+		return err
 	}
 	out := new(response[Out])
 	err := k.link.Call(link.Op(m), req, out, func(err error) {
@@ -214,6 +214,7 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 		if err := r.Decode(&req); err != nil {
 			return err
 		}
+		s.completeCall(&req.Body)
 		respond := func(out Out, err error) {
 			r.Respond(&response[Out]{Body: out, Err: encodeError(s.shard, err, core.ErrOutcomeUnknown)})
 		}

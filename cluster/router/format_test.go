@@ -29,6 +29,12 @@ const (
 	samplesFiles = "testdata/link-*.gob" // by version; each is one gob stream: a list of names, and then a value for each name
 )
 
+// Each line that was added to formatFile after v0.2.0 ends with a note on how the previous release is handled.
+const (
+	noteMark    = " # "
+	missingNote = "UNEXPLAINED"
+)
+
 // operation is a method or an event.
 type operation interface {
 	// carries returns the values that the operation sends, by role.
@@ -161,20 +167,50 @@ func TestLinkFormatIsStable(t *testing.T) {
 	lines = append(lines, settingsJSON(t)...)
 	slices.Sort(lines)
 	lines = slices.Compact(lines)
-	golden, err := os.ReadFile(formatFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	switch d := difference(strings.Split(strings.TrimSpace(string(golden)), "\n"), lines); {
+	known, notes := readFormat(t)
+	switch d := difference(known, lines); {
 	case strings.Contains("\n"+d, "\n-"):
 		t.Errorf("removing or changing a line (-) of %s breaks rolling upgrades; see docs/reference/compatibility.md:\n%s", formatFile, d)
 	case *update:
-		if err := os.WriteFile(formatFile, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+		var b strings.Builder
+		for _, line := range lines {
+			if !slices.Contains(known, line) {
+				notes[line] = missingNote
+			}
+			b.WriteString(strings.TrimSuffix(line+noteMark+notes[line], noteMark) + "\n")
+		}
+		if err := os.WriteFile(formatFile, []byte(b.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	case d != "":
 		t.Errorf("%s lacks these lines; run 'go test -run TestLink ./cluster/router -update':\n%s", formatFile, d)
 	}
+}
+
+// The previous release neither sends nor reads a new field, and nothing reports that at run time.
+func TestLinkAdditionsAccountForThePreviousRelease(t *testing.T) {
+	lines, notes := readFormat(t)
+	for _, line := range lines {
+		if notes[line] == missingNote {
+			t.Errorf("%s: %q is new; replace %q with the reason why shards of the previous release still work, "+
+				"as callers and as servers; see upgrade.go", formatFile, line, missingNote)
+		}
+	}
+}
+
+// readFormat returns the lines of formatFile without their notes, and the notes by line.
+func readFormat(t *testing.T) (lines []string, notes map[string]string) {
+	golden, err := os.ReadFile(formatFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	notes = map[string]string{}
+	for text := range strings.SplitSeq(strings.TrimSpace(string(golden)), "\n") {
+		line, note, _ := strings.Cut(text, noteMark)
+		lines = append(lines, line)
+		notes[line] = note
+	}
+	return lines, notes
 }
 
 func TestLinkSamplesStillDecode(t *testing.T) {

@@ -47,7 +47,7 @@ type identityState struct {
 	Recovering bool `json:"recovering,omitzero"`
 }
 
-// hello is exchanged when a link opens. The caller sets only Yours, Origin and MayBeForeign.
+// hello is exchanged when a link opens. The caller sets only Yours, Origin, MayBeForeign and Revision.
 type hello struct {
 	Yours        stamp // the latest stamp that the sender has seen of the receiver
 	Mine         stamp
@@ -56,6 +56,7 @@ type hello struct {
 	Origin       string // see DefinitionStore
 	MayBeForeign bool
 	Format8      bool // the sender knows the fields that needsFormat8 looks for; set only in the response
+	Revision     revision
 }
 
 // identity detects that this shard has returned empty or older, and keeps the evidence that the other shards need for
@@ -291,6 +292,7 @@ func (id *identity) greeting(shard int) hello {
 	out.Origin = id.state.Origin
 	out.MayBeForeign = mayBeForeign
 	out.Format8 = true
+	out.Revision = currentRevision
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}

@@ -27,6 +27,8 @@ type runMoveCall struct {
 	Task   core.MoveTask
 	// Elapsed is the task's age in milliseconds. A share measures from there, because the shards' clocks differ.
 	Elapsed int64
+
+	started bool // the share is known to be running; not sent
 }
 
 // movePrefix starts the name of the record that stores a moveRecord.
@@ -169,6 +171,9 @@ func (v *mover) create(
 	if err == nil && o.Destination != "" {
 		err = v.checkDestination(&source, o.Destination)
 	}
+	if err == nil {
+		err = v.checkVersions(&source, &o)
+	}
 	if err != nil || o.CheckOnly {
 		return task, nil, err
 	}
@@ -199,6 +204,21 @@ func (v *mover) create(
 	c.Audit(audit.Changed, "task.start", o.Source)
 	v.active[m.key()] = struct{}{}
 	return task, m, r.putRecord(context.WithoutCancel(ctx), m.key(), m)
+}
+
+// checkVersions refuses a task that one of the source's shards could run only after its upgrade. The share of a shard that
+// is down now waits for that instead.
+func (v *mover) checkVersions(source *core.Queue, o *core.MoveOptions) error {
+	for shard, p := range v.router.peers.all() {
+		k := p.current.Load()
+		if k == nil || source.Placement.HomeOnly() || !slices.Contains(source.Placement.Partitions, shard) {
+			continue
+		}
+		if err := k.checkUnderstood(o); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkDestination returns an error unless the source can pass messages to the named queue.
@@ -429,7 +449,7 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	case r.Reaches(shard) && (share.Started || r.peers.all()[shard].copier.has(task.Destination)):
 		ctx, cancel := context.WithTimeout(ctx, moveCallTimeout)
 		defer cancel()
-		call := runMoveCall{queueRef{task.Source, m.UID}, task, r.options.Engine.Now() - m.StartedAt}
+		call := runMoveCall{queueRef{task.Source, m.UID}, task, r.options.Engine.Now() - m.StartedAt, share.Started}
 		task, err = runMoveMethod.call(ctx, r, shard, r.broker, call)
 	case r.shards.state(shard) == Retired: // the shard is empty, so nothing is left to move
 		share.State = core.MoveCompleted

@@ -296,6 +296,7 @@ func (p *peer) dial() (*conn, error) {
 		Yours:        own.Yours,
 		Origin:       own.Origin,
 		MayBeForeign: own.MayBeForeign,
+		Revision:     own.Revision,
 	}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()

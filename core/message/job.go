@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/change"
@@ -51,6 +52,17 @@ func NormalizeJobID(id []byte) string {
 		return fmt.Sprintf("ID:%x", sha256.Sum256(id))
 	}
 	return string(id)
+}
+
+// InferJob sets m.Job for a message from an earlier release, which lacks that field. It follows the rules of
+// [Stored.SentAsJob].
+func (m *Message) InferJob() {
+	marksJob := func(a Attribute) bool {
+		isJMS := a.Kind == AttributeSystem && a.Name == envelopeAttribute
+		isHeader := a.Kind == AttributeProperty && IsSchedulerHeader(a.Name)
+		return isJMS || isHeader
+	}
+	m.Job = m.Delay > 0 && slices.ContainsFunc(m.Attributes, marksJob)
 }
 
 // SentAsJob reports whether a message that is due at the given time was sent with [Message.Job], which is not stored. It
