@@ -31,7 +31,10 @@ func EarlierBroker(t *testing.T) string {
 	return binary
 }
 
-// upgradeBase returns the latest release before HEAD, or HEAD itself if there is none.
+// untaggedRelease is the revision of v0.2.0, which has no tag.
+const untaggedRelease = "5741b46a"
+
+// upgradeBase returns the latest release before HEAD.
 func upgradeBase(t *testing.T) string {
 	t.Helper()
 	if RunAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
@@ -39,7 +42,7 @@ func upgradeBase(t *testing.T) string {
 	}
 	tags := RunAtRoot(t, "git", "tag", "--list", "--no-column", "--sort=-version:refname", "--merged", "HEAD", "--no-contains", "HEAD")
 	release := regexp.MustCompile(`(?m)^v[0-9.]+$`).FindString(tags) // skip prereleases, which most users never run
-	return cmp.Or(release, "HEAD")
+	return cmp.Or(release, untaggedRelease)
 }
 
 // RunAtRoot runs a command in the root of the repository, with cgo disabled, and returns its standard output.

@@ -54,6 +54,8 @@ type network interface {
 	host(i int) (address string, prefix []string)
 	// isolate drops all packets between the given nodes and the other nodes.
 	isolate(nodes []int) (heal func())
+	// block drops the packets that the first nodes send to the second.
+	block(from, to []int) (heal func())
 }
 
 // Shard is two brokers and a witness, plus any added brokers. The nodes of shard 1 are named a1, b1 and w1. A shard
@@ -189,14 +191,27 @@ func (c *Cluster) Brokers() []*Member {
 // Isolate needs a cluster from StartShardsOnLAN.
 func (c *Cluster) Isolate(members ...*Member) (heal func()) {
 	c.t.Helper()
+	nodes := c.onNetwork(members)
+	return c.network.isolate(nodes)
+}
+
+// Block is like Isolate, but drops only the packets that the first nodes send to the second.
+func (c *Cluster) Block(from, to []*Member) (heal func()) {
+	c.t.Helper()
+	senders := c.onNetwork(from)
+	return c.network.block(senders, c.onNetwork(to))
+}
+
+// onNetwork returns the numbers that the nodes have in the cluster's network.
+func (c *Cluster) onNetwork(members []*Member) (nodes []int) {
+	c.t.Helper()
 	if c.network == nil {
 		c.t.Fatal("nodes on loopback cannot be isolated; use StartShardsOnLAN")
 	}
-	var nodes []int
 	for _, m := range members {
 		nodes = append(nodes, m.index)
 	}
-	return c.network.isolate(nodes)
+	return nodes
 }
 
 func (c *Cluster) saveLogs() {

@@ -26,12 +26,25 @@ func (l *LAN) host(i int) (address string, prefix []string) {
 }
 
 func (l *LAN) isolate(nodes []int) (heal func()) {
+	var others []int
+	for i := range l.Names {
+		if !slices.Contains(nodes, i) {
+			others = append(others, i)
+		}
+	}
+	healOutbound := l.block(nodes, others)
+	healInbound := l.block(others, nodes)
+	return func() {
+		healOutbound()
+		healInbound()
+	}
+}
+
+func (l *LAN) block(from, to []int) (heal func()) {
 	var cuts []func()
-	for _, i := range nodes {
-		for other := range l.Names {
-			if !slices.Contains(nodes, other) {
-				cuts = append(cuts, l.Cut(i, l.Address(other)), l.Cut(other, l.Address(i)))
-			}
+	for _, sender := range from {
+		for _, receiver := range to {
+			cuts = append(cuts, l.Cut(sender, l.Address(receiver)))
 		}
 	}
 	return func() {

@@ -48,7 +48,11 @@ type load struct {
 	counts  map[string]int // successful sends and deletes; the keys look like "SQS send work"
 	nodes   map[string]int // successful sends and deletes, by the broker that the client was connected to
 	shards  map[int]int    // SQS deliveries, by the shard that held the message
-	errors  map[string]int // ERROR frames, by text
+	errors  map[string]int // errors that brokers have sent, by text
+
+	latest         map[string]int64 // time of the latest success, by the keys of counts
+	longestPause   time.Duration    // between two successes with the same key
+	pausedActivity string           // the key that had longestPause
 }
 
 // startLoad creates the queues and starts the clients. Call finish to stop the clients and check the history.
@@ -57,6 +61,7 @@ func startLoad(t *testing.T, r *rand.Rand, brokers []*harness.Member) *load {
 	l := &load{
 		t: t, recorder: history.NewRecorder(),
 		backlog: map[string]int{}, counts: map[string]int{}, nodes: map[string]int{}, shards: map[int]int{}, errors: map[string]int{},
+		latest: map[string]int64{},
 	}
 	l.use(brokers)
 	c, seconds := harness.DialSQS(t, brokers[0].Node), strconv.Itoa(int(visibility/time.Second))
@@ -98,6 +103,54 @@ func startLoad(t *testing.T, r *rand.Rand, brokers []*harness.Member) *load {
 	return l
 }
 
+func (l *load) logf(format string, args ...any) {
+	l.t.Helper()
+	l.t.Logf("%.1f s: %s", time.Duration(l.recorder.Now()).Seconds(), fmt.Sprintf(format, args...))
+}
+
+// watchFailovers records an outage whenever the shard has a new primary, until the test ends. Only then may a standard
+// queue forget a delivery. Polling also finds the failovers that an overloaded machine causes.
+func (l *load) watchFailovers(s *harness.Shard) {
+	recorder := l.recorder
+	var mu sync.Mutex
+	var epoch uint64
+	var seen int64 // the last time at which the epoch was certainly current
+	var pollers sync.WaitGroup
+	for _, m := range s.Members[:2] {
+		pollers.Go(func() {
+			for ; l.t.Context().Err() == nil; time.Sleep(3 * pollInterval) {
+				called := recorder.Now()
+				status, err := m.Status()
+				if err != nil || status.Role != "primary" {
+					continue
+				}
+				mu.Lock()
+				if epoch > 0 && status.Epoch > epoch {
+					recorder.Add(history.Op{Kind: history.Fault, Outcome: history.OK, Node: fmt.Sprintf("epoch %d of %s", status.Epoch, m.Name), Call: seen})
+					// A router can lose the response to a receive without its client noticing.
+					for _, queue := range l.standardQueues() {
+						recorder.Add(history.Op{Kind: history.Receive, Outcome: history.Unknown, Queue: queue, Call: seen})
+					}
+				}
+				if status.Epoch >= epoch {
+					epoch, seen = status.Epoch, called
+				}
+				mu.Unlock()
+			}
+		})
+	}
+	l.t.Cleanup(pollers.Wait)
+}
+
+// standardQueues returns the standard queues that clients have used.
+func (l *load) standardQueues() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return append(slices.DeleteFunc(slices.Collect(maps.Keys(l.backlog)), isFIFO), deadQueue)
+}
+
+func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }
+
 // use sets the brokers that clients connect to from now on.
 func (l *load) use(brokers []*harness.Member) { l.brokers.Store(&brokers) }
 
@@ -118,7 +171,7 @@ func (l *load) awaitProgress() {
 		for _, activity := range []string{"SQS send ", "SQS delete ", "STOMP send ", "STOMP delete "} {
 			for _, key := range []string{activity + workQueue, activity + fifoQueue} {
 				if l.counts[key] < before[key]+5 {
-					return fmt.Errorf("%q is stuck; backlog %v, ERROR frames %v", key, l.backlog, l.errors)
+					return fmt.Errorf("%q is stuck; backlog %v, errors %v", key, l.backlog, l.errors)
 				}
 			}
 		}
@@ -158,31 +211,43 @@ func (l *load) sendDelayed(m *harness.Member) {
 	})
 }
 
-// finish stops the clients, deletes all remaining messages and checks the history.
-func (l *load) finish() {
+// finish stops the clients, deletes all remaining messages and checks the history. The arguments name further queues to empty.
+func (l *load) finish(queues ...string) {
 	l.t.Helper()
 	l.stop()
+	l.t.Logf("longest pause: %v, in %q", l.longestPause, l.pausedActivity)
 	c := l.newClient("SQS", 0)
 	defer c.disconnect()
 	c.sqs.Timeout, c.draining = waitTimeout, true
 	// The dead-letter queue comes last, because receiving from its source can add to it.
-	for _, queue := range []string{fifoQueue, workQueue, deadQueue} {
+	for _, queue := range append(queues, fifoQueue, workQueue, deadQueue) {
 		await(l.t, "queue "+queue+" to be empty", func() error {
 			for c.receiveSQS(queue, 0) > 0 {
 			}
-			var out struct{ Attributes map[string]string }
-			c.sqs.CallOnce("GetQueueAttributes", map[string]any{"QueueUrl": queueURL(queue), "AttributeNames": []string{"All"}}, &out)
-			if a := out.Attributes; a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
-				return fmt.Errorf("attributes %v", a)
-			}
-			return nil
+			return c.checkEmpty(queue)
 		})
 	}
-	l.t.Logf("operations: %v\nby broker: %v\nSQS deliveries by shard: %v\nERROR frames: %v", l.counts, l.nodes, l.shards, l.errors)
+	l.t.Logf("operations: %v\nby broker: %v\nSQS deliveries by shard: %v\nerrors: %v", l.counts, l.nodes, l.shards, l.errors)
 	if l.counts["SQS delete "+deadQueue]+l.counts["STOMP delete "+deadQueue] == 0 {
 		l.t.Error("no message reached the dead-letter queue")
 	}
 	l.recorder.Verify(l.t)
+}
+
+// attributes returns the SQS attributes of a queue, or nil if the request fails.
+func (c *client) attributes(queue string) map[string]string {
+	var out struct{ Attributes map[string]string }
+	c.sqs.CallOnce("GetQueueAttributes", map[string]any{"QueueUrl": queueURL(queue), "AttributeNames": []string{"All"}}, &out)
+	return out.Attributes
+}
+
+// checkEmpty returns an error if a queue has messages that are waiting or in flight.
+func (c *client) checkEmpty(queue string) error {
+	a := c.attributes(queue)
+	if a["ApproximateNumberOfMessages"] != "0" || a["ApproximateNumberOfMessagesNotVisible"] != "0" {
+		return fmt.Errorf("queue %s has the attributes %v", queue, a)
+	}
+	return nil
 }
 
 // client is a producer or a consumer of one queue, which uses one protocol.
@@ -193,7 +258,8 @@ type client struct {
 	node     string // name of the broker that the client last connected to
 	draining bool   // the client also deletes poison messages
 
-	delaySeconds int // delivery delay of SQS sends
+	delaySeconds int               // delivery delay of SQS sends
+	brokers      []*harness.Member // if set, the only brokers that the client connects to
 
 	sqs   history.SQSClient
 	stomp *stompConn // nil when disconnected
@@ -211,7 +277,10 @@ func (l *load) newClient(protocol string, seed uint64) *client {
 
 // chooseBroker returns the address of a listener on a random broker.
 func (c *client) chooseBroker(listener string) string {
-	brokers := *c.load.brokers.Load()
+	brokers := c.brokers
+	if brokers == nil {
+		brokers = *c.load.brokers.Load()
+	}
 	m := brokers[c.r.IntN(len(brokers))]
 	c.node = m.Name
 	return m.Addr(listener)
@@ -240,9 +309,23 @@ func (c *client) record(o history.Op) {
 		l.backlog[source]++
 	}
 	if o.Outcome == history.OK {
-		l.counts[fmt.Sprint(c.protocol, " ", o.Kind, " ", o.Queue)]++
+		key := fmt.Sprint(c.protocol, " ", o.Kind, " ", o.Queue)
+		l.counts[key]++
 		l.nodes[c.node]++
+		if o.Queue != deadQueue && o.Queue != storedQueue { // these have no steady traffic
+			l.measurePauseLocked(key)
+		}
 	}
+}
+
+func (l *load) measurePauseLocked(key string) {
+	now := l.recorder.Now()
+	pause := time.Duration(now - l.latest[key]).Round(time.Millisecond)
+	if l.latest[key] > 0 && pause > l.longestPause {
+		l.longestPause = pause
+		l.pausedActivity = key
+	}
+	l.latest[key] = now
 }
 
 // newSends returns n concurrent sends, or none if the queue's backlog is too long.
@@ -290,7 +373,7 @@ func (c *client) delivered(o history.Op, body string) (remove history.Op, poison
 
 // batchSize returns the number of messages that a consumer may hold. The checks cannot handle batches from a FIFO queue.
 func batchSize(queue string) int {
-	if queue == fifoQueue {
+	if isFIFO(queue) {
 		return 1
 	}
 	return 5

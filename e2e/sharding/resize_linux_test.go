@@ -13,14 +13,22 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/e2e/history"
 )
 
-// maxFaultTime is the longest that a fault lasts. It is three times the lease of a primary.
-const maxFaultTime = 6 * time.Second
+const (
+	// maxFaultTime is the longest that a fault of nodes lasts. It is three times the lease of a primary.
+	maxFaultTime = 6 * time.Second
+	// maxPartitionTime is the longest that a partition between shards lasts. That is enough for their link to time out.
+	maxPartitionTime = 15 * time.Second
+	// nodeDelay is the mean time that a packet takes from one node to another. The jitter is 20%.
+	nodeDelay = 1500 * time.Microsecond
+	// maxNodes is the number of nodes in four shards.
+	maxNodes = 12
+)
 
-// TestResizingSurvivesRandomFaults goes from two shards to four and back to two, under SQS and STOMP load. Meanwhile, it
-// kills, pauses and isolates single nodes and whole shards. LEASEMQ_KILLS sets the number of faults, which is at least
+// TestResizingSurvivesRandomFaults goes from two shards to four and back to two, under SQS and STOMP load. Each node
+// has its own network namespace, with a delay to the others. Meanwhile, the test kills, pauses and isolates single nodes
+// and whole shards, and cuts the network between two shards. LEASEMQ_KILLS sets the number of faults, which is at least
 // seven: one for each size of the cluster, and one during each "shard add" and "shard drain".
 func TestResizingSurvivesRandomFaults(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
@@ -31,11 +39,16 @@ func TestResizingSurvivesRandomFaults(t *testing.T) {
 		t.Fatalf("invalid LEASEMQ_KILLS: %v", err)
 	}
 	r := harness.NewRand(t)
-	c := harness.StartShardsOnLAN(t, harness.NewLAN(t, "198.18.82.", 12), 2, "--set", onAllShards)
+	lan := harness.NewFreeLAN(t, maxNodes)
+	for i := range maxNodes {
+		lan.SetLink(i, harness.Link{RTT: nodeDelay}) // a packet crosses two links, and each adds half of this
+	}
+	c := harness.StartShardsOnLAN(t, lan, 2, "--set", onAllShards)
 	awaitReachable(t, c.Shards[0], 0, 1)
 	x := &resizeTest{t: t, r: r, cluster: c, shards: slices.Clone(c.Shards), load: startLoad(t, r, c.Brokers())}
+	x.injected = map[string]int{}
 	for _, s := range x.shards {
-		x.watchFailovers(s)
+		x.load.watchFailovers(s)
 	}
 	steady := func(shards ...int) {
 		x.load.awaitCoverage(shards...)
@@ -46,7 +59,7 @@ func TestResizingSurvivesRandomFaults(t *testing.T) {
 	steady(0, 1)
 	for range 2 {
 		s := c.StartShard()
-		x.watchFailovers(s)
+		x.load.watchFailovers(s)
 		x.setShards(append(x.shards, s))
 		x.change("add", s)
 	}
@@ -59,6 +72,7 @@ func TestResizingSurvivesRandomFaults(t *testing.T) {
 		s.Kill()
 	}
 	steady(0, 1)
+	t.Logf("faults: %v", x.injected)
 	x.load.finish()
 	for _, s := range x.shards {
 		await(t, "the replicas to match", func() error { return run(t.Context(), s.Primary(), "cluster", "verify") })
@@ -73,11 +87,8 @@ type resizeTest struct {
 	shards  []*harness.Shard // the shards that should be running
 	load    *load
 	faults  []fault // the kinds of faults that remain before any kind is repeated
-}
 
-func (x *resizeTest) logf(format string, args ...any) {
-	x.t.Helper()
-	x.t.Logf("%.1f s: %s", time.Duration(x.load.recorder.Now()).Seconds(), fmt.Sprintf(format, args...))
+	injected map[string]int // by the name of the fault
 }
 
 func (x *resizeTest) randomShard() *harness.Shard { return x.shards[x.r.IntN(len(x.shards))] }
@@ -103,44 +114,90 @@ func (x *resizeTest) change(command string, s *harness.Shard) {
 	var err error
 	via := x.randomShard().Members[x.r.IntN(2)]
 	x.injectFault([]*harness.Shard{x.shards[0], s}[x.r.IntN(2)], func() {
-		x.logf("shard %s %d through %s", command, s.Number, via.Name)
+		x.load.logf("shard %s %d through %s", command, s.Number, via.Name)
 		operator.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(time.Second) {
 				if err = run(ctx, via, "shard", command, strconv.Itoa(s.Number)); err == nil {
 					return
 				}
-				x.logf("%v", err)
+				x.load.logf("%v", err)
 			}
 		})
 	})
 	operator.Wait()
 	must(x.t, err)
-	x.logf("shard %s %d has finished", command, s.Number)
+	x.load.logf("shard %s %d has finished", command, s.Number)
 }
 
 // fault is a kind of fault.
 type fault struct {
 	name       string
 	wholeShard bool
-	inject     func(c *harness.Cluster, s *harness.Shard, nodes []*harness.Member) (repair func())
+	maxTime    time.Duration
+	inject     func(s *harness.Shard, nodes []*harness.Member) (repair func())
 }
 
-func allFaults() (all []fault) {
-	kill := func(_ *harness.Cluster, s *harness.Shard, nodes []*harness.Member) func() {
+func (x *resizeTest) allFaults() (all []fault) {
+	kill := func(s *harness.Shard, nodes []*harness.Member) func() {
 		for _, m := range nodes {
 			m.Kill()
 		}
 		return s.Start
 	}
-	pause := func(_ *harness.Cluster, s *harness.Shard, nodes []*harness.Member) func() {
+	pause := func(s *harness.Shard, nodes []*harness.Member) func() {
 		for _, m := range nodes {
 			m.Pause()
 		}
 		return s.Resume
 	}
-	isolate := func(c *harness.Cluster, _ *harness.Shard, nodes []*harness.Member) func() { return c.Isolate(nodes...) }
+	isolate := func(_ *harness.Shard, nodes []*harness.Member) func() { return x.cluster.Isolate(nodes...) }
 	for _, whole := range []bool{false, true} {
-		all = append(all, fault{"kill", whole, kill}, fault{"pause", whole, pause}, fault{"isolate", whole, isolate})
+		all = append(all,
+			fault{"kill", whole, maxFaultTime, kill},
+			fault{"pause", whole, maxFaultTime, pause},
+			fault{"isolate", whole, maxFaultTime, isolate},
+			fault{"partition", whole, maxPartitionTime, x.partition},
+			fault{"one-way partition", whole, maxPartitionTime, x.partitionOneWay})
+	}
+	return all
+}
+
+// otherShard returns the nodes of a random shard other than s.
+func (x *resizeTest) otherShard(s *harness.Shard) []*harness.Member {
+	other := x.randomShard()
+	for other == s {
+		other = x.randomShard()
+	}
+	return other.Members
+}
+
+// partition cuts the network between some nodes of s and one other shard. Both sides still reach all remaining nodes.
+func (x *resizeTest) partition(s *harness.Shard, nodes []*harness.Member) (repair func()) {
+	others := x.otherShard(s)
+	healOutbound := x.block(nodes, others)
+	healInbound := x.block(others, nodes)
+	return func() {
+		healOutbound()
+		healInbound()
+	}
+}
+
+// partitionOneWay is like partition, but drops the packets of only one direction.
+func (x *resizeTest) partitionOneWay(s *harness.Shard, nodes []*harness.Member) (repair func()) {
+	if x.r.IntN(2) == 0 {
+		return x.block(nodes, x.otherShard(s))
+	}
+	return x.block(x.otherShard(s), nodes)
+}
+
+func (x *resizeTest) block(from, to []*harness.Member) (heal func()) {
+	x.load.logf("dropping the packets from %v to %v", names(from), names(to))
+	return x.cluster.Block(from, to)
+}
+
+func names(nodes []*harness.Member) (all []string) {
+	for _, m := range nodes {
+		all = append(all, m.Name)
 	}
 	return all
 }
@@ -149,7 +206,7 @@ func allFaults() (all []fault) {
 func (x *resizeTest) injectFault(s *harness.Shard, before func()) {
 	x.t.Helper()
 	if len(x.faults) == 0 {
-		x.faults = allFaults()
+		x.faults = x.allFaults()
 		x.r.Shuffle(len(x.faults), func(i, j int) { x.faults[i], x.faults[j] = x.faults[j], x.faults[i] })
 	}
 	f, nodes, victim := x.faults[0], s.Members, fmt.Sprint("shard ", s.Number)
@@ -161,49 +218,16 @@ func (x *resizeTest) injectFault(s *harness.Shard, before func()) {
 		}
 		nodes, victim = []*harness.Member{m}, m.Name
 	}
-	duration := time.Duration(x.r.Int64N(int64(maxFaultTime))).Round(time.Millisecond)
+	duration := time.Duration(x.r.Int64N(int64(f.maxTime))).Round(time.Millisecond)
 	before()
 	time.Sleep(time.Duration(x.r.Int64N(int64(300 * time.Millisecond))))
-	x.logf("%s %s for %v", f.name, victim, duration)
-	repair := f.inject(x.cluster, s, nodes)
+	x.load.logf("%s %s for %v", f.name, victim, duration)
+	repair := f.inject(s, nodes)
+	x.injected[f.name]++
 	time.Sleep(duration)
 	repair()
 	for _, s := range x.shards {
 		s.AwaitHealthy()
 	}
 	x.load.awaitProgress()
-}
-
-// watchFailovers records an outage whenever the shard has a new primary, until the test ends. Only then may a standard
-// queue forget a delivery. Polling also finds the failovers that an overloaded machine causes.
-func (x *resizeTest) watchFailovers(s *harness.Shard) {
-	recorder := x.load.recorder
-	var mu sync.Mutex
-	var epoch uint64
-	var seen int64 // the last time at which the epoch was certainly current
-	var pollers sync.WaitGroup
-	for _, m := range s.Members[:2] {
-		pollers.Go(func() {
-			for ; x.t.Context().Err() == nil; time.Sleep(3 * pollInterval) {
-				called := recorder.Now()
-				status, err := m.Status()
-				if err != nil || status.Role != "primary" {
-					continue
-				}
-				mu.Lock()
-				if epoch > 0 && status.Epoch > epoch {
-					recorder.Add(history.Op{Kind: history.Fault, Outcome: history.OK, Node: fmt.Sprintf("epoch %d of %s", status.Epoch, m.Name), Call: seen})
-					// A router can lose the response to a receive without its client noticing.
-					for _, queue := range []string{workQueue, deadQueue} {
-						recorder.Add(history.Op{Kind: history.Receive, Outcome: history.Unknown, Queue: queue, Call: seen})
-					}
-				}
-				if status.Epoch >= epoch {
-					epoch, seen = status.Epoch, called
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	x.t.Cleanup(pollers.Wait)
 }

@@ -71,7 +71,7 @@ func (c *client) sendSTOMP(queue string) {
 		return
 	}
 	sends := c.trySends(c.newSends(queue, pipelinedSends))
-	for deadline := time.Now().Add(waitTimeout); queue == fifoQueue && len(sends) > 0 && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(waitTimeout); isFIFO(queue) && len(sends) > 0 && time.Now().Before(deadline); {
 		time.Sleep(stepPause)
 		if c.connect() {
 			sends = c.trySends(sends)
