@@ -32,7 +32,6 @@ cluster:
   domain: cluster.local
 
 # The number of shards. Each shard is a cluster, so more than one shard requires cluster.enabled.
-# Sharding is a preview: a minor release may require you to stop all shards to upgrade.
 # Before you lower this number, run "broker shard drain" for each shard that the upgrade would remove.
 shards: 1
 

@@ -24,12 +24,10 @@ const shardPoll = time.Second
 func NewShardCommand(std command.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "shard",
-		Short: "List, add, drain and resume the shards of a cluster (preview)",
-		Long: "Sharding is a preview. Its stored data stays readable, but a minor release may change the messages between\n" +
-			"shards. Its changelog then says so, and you must stop all shards to upgrade.\n\n" +
-			"--admin may point to any node of any shard.",
-		Args: command.OnlyCommands,
-		RunE: command.Action(command.NeedSubcommand),
+		Short: "List, add, drain and resume the shards of a cluster",
+		Long:  "--admin may point to any node of any shard.",
+		Args:  command.OnlyCommands,
+		RunE:  command.Action(command.NeedSubcommand),
 	}
 	c := command.AddClient(cmd)
 	cmd.AddCommand(
