@@ -293,6 +293,16 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,cluster.enabled=true,shards=3",
 			"$.spec.jobTemplate.spec.template.spec.initContainers[*].name", "[shard-2 shard-1]",
 		},
+		{
+			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,cluster.enabled=true,shards=2",
+			"$.spec.jobTemplate.spec.template.spec.initContainers[0].env[0].value",
+			"http://mq-leasemq-s1-0.mq-leasemq-headless.shop.svc:9325,http://mq-leasemq-s1-1.mq-leasemq-headless.shop.svc:9325," +
+				"http://mq-leasemq-s1-2.mq-leasemq-headless.shop.svc:9325",
+		},
+		{
+			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,tls.secretName=c",
+			"$.spec.jobTemplate.spec.template.spec.containers[0].env[0].value", "https://mq-leasemq-admin.shop.svc:9335",
+		},
 		{"tests/send-receive", "cluster.enabled=true", "$.spec.initContainers[*].name", "[create send receive]"},
 		{"tests/send-receive", "cluster.enabled=true", "$.spec.containers[*].args", "[[queue rm helm-test-$(POD_UID) --if-empty]]"},
 		{"tests/send-receive", "tls.secretName=c", "$.spec.containers[0].env[1].value", "https://mq-leasemq-admin.shop.svc:9335"},

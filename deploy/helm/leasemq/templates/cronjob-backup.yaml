@@ -1,6 +1,7 @@
 {{- if .Values.backup.schedule }}
 {{- $name := include "leasemq.name" . }}
 {{- $port := (include "leasemq.clientPorts" . | fromYaml).admin | int }}
+{{- $scheme := ternary "http" "https" (empty .Values.tls.secretName) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -37,9 +38,13 @@ spec:
           {{- end }}
           {{- range $shard := untilStep (sub (int .Values.shards) 1 | int) -1 -1 }}
           {{- with set (pick $ "Values" "Release" "Chart") "shard" $shard }}
-          {{- $host := printf "%s-admin" $name }}
+          {{- $urls := list (printf "%s://%s-admin.%s.svc:%d" $scheme $name .Release.Namespace $port) }}
           {{- if gt (int .Values.shards) 1 }}
-          {{- $host = printf "%s-0.%s-headless" (include "leasemq.shardName" .) $name }}
+          {{- $urls = list }}
+          {{- $set := include "leasemq.shardName" . }}
+          {{- range until (include "leasemq.replicas" . | int) }}
+          {{- $urls = append $urls (printf "%s://%s-%d.%s-headless.%s.svc:%d" $scheme $set . $name $.Release.Namespace $port) }}
+          {{- end }}
           {{- end }}
           {{- if not $shard }}
           containers:
@@ -49,7 +54,7 @@ spec:
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               args: [backup, download, /backups/shard-{{ $shard }}.tar, --keep, {{ int .Values.backup.keep | quote }}]
               env:
-                - { name: BROKER_ADMIN, value: "{{ ternary "http" "https" (empty .Values.tls.secretName) }}://{{ $host }}.{{ .Release.Namespace }}.svc:{{ $port }}" }
+                - { name: BROKER_ADMIN, value: {{ join "," $urls | quote }} }
                 - { name: BROKER_ADMIN_TOKEN_FILE, value: /run/secrets/leasemq/admin-token }
                 {{- if .Values.tls.secretName }}
                 - { name: SSL_CERT_DIR, value: /run/secrets/tls }
