@@ -37,7 +37,8 @@ func loseNodeAndRunCommands(t *testing.T, role string, signal syscall.Signal) {
 	for _, name := range names {
 		nodes = append(nodes, harness.SpawnCommand(t, m.command("exec broker serve --config leasemq/"+name+"/broker.yaml")))
 	}
-	const login = ". leasemq/admin.env; export BROKER_ADMIN=https://127.0.0.1:9335,https://127.0.0.1:9435; "
+	const brokerA, brokerB = "https://127.0.0.1:9335", "https://127.0.0.1:9435"
+	const login = ". leasemq/admin.env; export BROKER_ADMIN=" + brokerA + "," + brokerB + "; "
 	var status string
 	for deadline := time.Now().Add(2 * time.Minute); status == ""; time.Sleep(250 * time.Millisecond) {
 		var err error
@@ -46,7 +47,24 @@ func loseNodeAndRunCommands(t *testing.T, role string, signal syscall.Signal) {
 			t.Fatal(err)
 		}
 	}
-	m.run(t, login+"broker queue create kept && broker pub kept before")
+	m.run(t, login+"for q in kept via-a via-b; do broker queue create $q; broker pub $q before; done")
+
+	// One receiver runs through each broker, so that one loses its node and the other may lose its primary.
+	receivers := map[string]*harness.Node{}
+	for queue, list := range map[string]string{"via-a": brokerA + "," + brokerB, "via-b": brokerB + "," + brokerA} {
+		receive := "exec broker receive " + queue + " --all --admin " + list + " >" + queue + ".out"
+		receivers[queue] = harness.SpawnCommand(t, m.command(login+receive))
+	}
+	awaitReceived := func(body string) {
+		t.Helper()
+		for queue, receiver := range receivers {
+			script := "timeout 60 sh -c 'until grep -qs " + body + " " + queue + ".out; do sleep 0.1; done'"
+			if _, err := m.try(t, script); err != nil {
+				t.Fatalf("the receiver of %s did not get %q: %s", queue, body, receiver.Log)
+			}
+		}
+	}
+	awaitReceived("before")
 
 	victim := regexp.MustCompile(`(?m)^([abc]) +` + role).FindStringSubmatch(status)[1]
 	node := nodes[slices.Index(names, victim)]
@@ -79,5 +97,10 @@ func loseNodeAndRunCommands(t *testing.T, role string, signal syscall.Signal) {
 	}
 	if got := m.run(t, login+"broker receive kept --count 2 --timeout 30s 2>/dev/null"); got != "before\nafter\n" {
 		t.Errorf("received %q, want each message once", got)
+	}
+	m.run(t, login+"broker pub via-a after; broker pub via-b after")
+	awaitReceived("after")
+	for queue, receiver := range receivers {
+		t.Logf("receiver of %s, after %v: %s", queue, time.Since(began), receiver.Log)
 	}
 }

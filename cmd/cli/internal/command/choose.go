@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -50,7 +51,7 @@ func choose(parent context.Context, bases []string, examine probe) (_ candidate,
 		limit = min(limit, time.Until(deadline)*3/4) // leave time for the command itself
 	}
 	var probes sync.WaitGroup
-	defer probes.Wait()
+	defer crash.Wait(&probes)
 	ctx, cancel := context.WithTimeout(parent, limit)
 	defer cancel()
 

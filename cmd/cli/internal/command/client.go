@@ -36,7 +36,7 @@ var ErrStandby = errors.New("this broker is a standby that waits for the lock of
 	"point --admin to the primary")
 
 // unknownOutcome ends the error of a change that was sent, but not acknowledged.
-const unknownOutcome = "the outcome is unknown: check whether the change was applied before you repeat it"
+const unknownOutcome = "the outcome is unknown: the request may or may not have been applied"
 
 // Client calls the admin API of a running broker. It never repeats a request that may have taken effect.
 type Client struct {
