@@ -22,6 +22,7 @@ type backend struct {
 	logFailure    func(*http.Request, error)
 	problemLines  func(*backend) []string
 	history       history
+	states        stateCounter
 	accepted      atomic.Int64 // messages that were published through this API
 	exported      selection    // the queues that have Prometheus series
 	scoreRange    atomic.Int32 // how many queues rankQueues scores at a time; 0 means scanPage

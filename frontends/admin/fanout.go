@@ -109,6 +109,7 @@ func repeatedRequest(r *http.Request, body []byte, shard int) (*http.Request, er
 	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
 	req.Header.Set(oneShardHeader, "1")
 	req.Header[nameRangeHeader] = r.Header[nameRangeHeader]
+	req.Header[statesHeader] = r.Header[statesHeader]
 	req.Header.Set("Content-Type", "application/json")
 	return req, nil
 }

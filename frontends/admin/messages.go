@@ -26,7 +26,7 @@ import (
 const maxReceiveWait = 20 * time.Second
 
 func (a *backend) publish(r *http.Request, req adminapi.PublishRequest) (adminapi.PublishResponse, error) {
-	msgs, err := coreMessages(req.Messages)
+	msgs, warning, err := a.requestedMessages(r, &req)
 	if err != nil {
 		return adminapi.PublishResponse{}, err
 	}
@@ -49,6 +49,9 @@ func (a *backend) publish(r *http.Request, req adminapi.PublishRequest) (adminap
 		res.Messages[i] = adminapi.Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
 	}
 	res.Warnings = a.forwardingWarnings(r.Context(), &q, msgs)
+	if warning != "" {
+		res.Warnings = append(res.Warnings, warning)
+	}
 	return res, nil
 }
 

@@ -2181,6 +2181,48 @@ components:
       required:
       - messages
       type: object
+    MessageRef:
+      additionalProperties: false
+      description: MessageRef names the stored message that the only message of a request is a copy of.
+      properties:
+        queue:
+          type: string
+        ref:
+          description: As peekMessages returns it.
+          type: string
+      required:
+      - queue
+      - ref
+      type: object
+    MessageStates:
+      description: MessageStates counts the messages of all queues by state. If many queues have delayed or in-flight messages, the counts can be several seconds old.
+      properties:
+        backoff:
+          description: The part of in_flight that waits for a retry.
+          format: int64
+          type: integer
+        blocked:
+          format: int64
+          type: integer
+        delayed:
+          format: int64
+          type: integer
+        in_flight:
+          format: int64
+          type: integer
+        partial:
+          description: A shard runs an earlier release, so the counts lack its messages.
+          type: boolean
+        ready:
+          format: int64
+          type: integer
+      required:
+      - ready
+      - blocked
+      - in_flight
+      - backoff
+      - delayed
+      type: object
     NewAccessKey:
       description: An access key to add.
       properties:
@@ -2438,6 +2480,11 @@ components:
           items:
             $ref: "#/components/schemas/Attention"
           type: array
+        busiest:
+          description: The stored queues that the most messages are entering, the highest rate first.
+          items:
+            $ref: "#/components/schemas/QueueLoad"
+          type: array
         dead_letters:
           description: Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
           items:
@@ -2450,6 +2497,11 @@ components:
         internal_queues:
           description: Number of internal queues.
           type: integer
+        labels:
+          additionalProperties:
+            type: string
+          description: What the listed queues with generated names are for, by name. The wording may change.
+          type: object
         largest:
           description: The queues with the most messages.
           items:
@@ -2480,6 +2532,8 @@ components:
         queues:
           description: Number of queues, without the internal ones.
           type: integer
+        states:
+          $ref: "#/components/schemas/MessageStates"
         stopped:
           description: Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of others.
           items:
@@ -2660,6 +2714,8 @@ components:
       additionalProperties: false
       description: Messages to send to a queue.
       properties:
+        copy_of:
+          $ref: "#/components/schemas/MessageRef"
         messages:
           items:
             $ref: "#/components/schemas/NewMessage"
@@ -2677,7 +2733,7 @@ components:
             $ref: "#/components/schemas/Published"
           type: array
         warnings:
-          description: Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions.
+          description: Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions. With copy_of, also what the copy lacks.
           items:
             type: string
           type: array
@@ -4167,6 +4223,9 @@ components:
         filter:
           description: The subscription's topic filter.
           type: string
+        label:
+          description: What the queue is for, if its name is generated. The wording may change.
+          type: string
         message_id:
           description: Of the copy.
           type: string
@@ -4408,6 +4467,10 @@ components:
           description: Retain the last message. If its body is empty, the retained message is deleted instead.
           nullable: true
           type: boolean
+        subject:
+          description: The subject of each message, up to 100 characters. Only SNS topics accept it.
+          nullable: true
+          type: string
         topic:
           description: Levels are separated by slashes. Wildcards are not allowed.
           minLength: 1
@@ -6162,6 +6225,12 @@ paths:
           maximum: 100
           minimum: 1
           type: integer
+      - description: Also count the messages of all queues by state.
+        in: query
+        name: states
+        schema:
+          default: false
+          type: boolean
       responses:
         "200":
           content:
@@ -9256,7 +9325,7 @@ paths:
             application/json:
               schema:
                 $ref: "#/components/schemas/RetainedList"
-          description: A page of retained messages. A search looks only at their topics.
+          description: A page of retained messages. A search looks at their topics, and also finds a whole message ID.
         "400":
           $ref: "#/components/responses/BadRequest"
         "401":

@@ -25,9 +25,19 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	if err != nil {
 		return adminapi.Overview{}, err
 	}
+	withStates, repeated, err := wantsStates(r)
+	if err != nil {
+		return adminapi.Overview{}, err
+	}
+	ranks := limit
+	if len(a.peers()) > 0 {
+		ranks = maxLargest // a partitioned queue can lead in total without leading on any shard
+	}
 	old := oldBacklogs{now: a.engine.Now(), client: a.client}
-	largest, all, err := topQueues(r.Context(), a.engine, limit, func(q core.Activity) ranked {
+	rates := inRates{}
+	largest, all, err := topQueues(r.Context(), a.engine, ranks, func(q core.Activity) ranked {
 		old.visit(&q)
+		rates.visit(&q)
 		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Enqueued}
 	})
 	if err != nil {
@@ -45,6 +55,11 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 			Stats: adminapi.Stats{Messages: q.Messages, Enqueued: q.Enqueued},
 		})
 	}
+	if withStates {
+		if out.States, err = a.states.count(r.Context(), a.engine, all.Messages); err != nil {
+			return adminapi.Overview{}, err
+		}
+	}
 	out.Attention = a.attention(&old)
 	out.Problems = a.problemLines(a)
 	stopped := a.engine.Stopped()
@@ -54,15 +69,26 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 		for _, name := range a.addHolders(nil, "", maxDeadLetters+1) {
 			out.DeadLetters = append(out.DeadLetters, adminapi.QueueLoad{Name: name})
 		}
+		for _, name := range rates.busiest(ranks) {
+			out.Busiest = append(out.Busiest, adminapi.QueueLoad{Name: name, Stats: adminapi.Stats{InRate: new(rates[name])}})
+		}
+		a.labelOverview(&out, nil)
 		return out, nil // the asking shard needs only the totals, the rankings and these names
 	}
-	others, missing := fanOut[adminapi.Overview](a, r)
+	others, missing := fanOut[adminapi.Overview](a, repeated)
 	out.Partial = len(missing) > 0 || a.suspended()
 	for _, other := range others {
 		out.Attention = append(out.Attention, other.Attention...)
 		out.Problems = append(out.Problems, other.Problems...)
 		out.Stopped = append(out.Stopped, other.Stopped...)
 		out.Unattributed = append(out.Unattributed, other.Unattributed...)
+		rates.add(other.Busiest)
+		if withStates {
+			addStates(out.States, &other)
+		}
+	}
+	if out.Busiest, err = a.loads(r.Context(), rates.busiest(limit)); err != nil {
+		return adminapi.Overview{}, err
 	}
 	names := mergeOverviews(&out, others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
@@ -86,6 +112,7 @@ func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool {
 		return q.Stats.Messages == 0 && !q.Stats.Partial
 	})
+	a.labelOverview(&out, others)
 	return out, err
 }
 

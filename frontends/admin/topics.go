@@ -8,9 +8,14 @@ import (
 	"math"
 	"net/http"
 	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
@@ -125,6 +130,9 @@ func (a *backend) unbind(r *http.Request) (adminapi.None, error) {
 func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (adminapi.TopicResponse, error) {
 	auditResource(r, req.Topic)
 	msgs, err := coreMessages(req.Messages)
+	if err == nil && req.Subject != "" {
+		err = addSubject(msgs, req.Topic, req.Subject)
+	}
 	if err != nil {
 		return adminapi.TopicResponse{}, err
 	}
@@ -162,9 +170,31 @@ func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (admi
 		}
 	}
 	if watch != nil {
-		addRouting(r.Context(), watch, res.Messages)
+		a.addRouting(r.Context(), watch, res.Messages)
 	}
 	return res, nil
+}
+
+// The attribute in which the SNS frontend keeps a subject, and the limit that AWS sets.
+const (
+	subjectAttribute = "AWS.SNS.Subject"
+	maxSubjectLength = 100 // characters
+)
+
+// addSubject gives a subject to the messages for an SNS topic.
+func addSubject(msgs []core.Message, topic, subject string) error {
+	if !strings.HasPrefix(topic, "sns/") {
+		return fmt.Errorf("%w: subject: only an SNS topic, whose name starts with sns/, takes one", core.ErrInvalidArgument)
+	}
+	if utf8.RuneCountInString(subject) > maxSubjectLength || strings.ContainsFunc(subject, unicode.IsControl) {
+		return fmt.Errorf("%w: subject: use up to %d characters, without control characters",
+			core.ErrInvalidArgument, maxSubjectLength)
+	}
+	attribute := core.Attribute{Name: subjectAttribute, Type: message.TypeString, Value: []byte(subject)}
+	for i := range msgs {
+		msgs[i].Attributes = append(msgs[i].Attributes, attribute)
+	}
+	return nil
 }
 
 func (a *backend) listRetained(r *http.Request) (adminapi.RetainedList, error) {
@@ -192,13 +222,15 @@ func (a *backend) listRetained(r *http.Request) (adminapi.RetainedList, error) {
 func (a *backend) selectRetained(
 	ctx context.Context, memory *chargedWriter, filter string, p *pager[string],
 ) (list adminapi.RetainedList, err error) {
+	id, isID := inspect.ParseID(p.search)
 	err = a.client.Retained().Visit(ctx, filter, p.start(), func(topic string, m *core.Stored) bool {
 		p.work += len(m.Body) >> 10 // each KiB takes about as long to read as another item
 		key := listKey{text: topic}
 		if p.sort == "published" {
 			key.score = float64(m.EnqueuedAt)
 		}
-		return !p.matches(topic) || p.add(key, topic)
+		found := p.matches(topic) || isID && m.ID == id
+		return !found || p.add(key, topic)
 	})
 	size := 0
 	for i := 0; i < min(len(p.items), p.limit) && err == nil; i++ {

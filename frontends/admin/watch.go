@@ -185,7 +185,7 @@ func (o watcher) sendNew(t *tap.Tap) error {
 		if err = message.Decode(taken[i].Record, &m); err == nil {
 			err = o.send(adminapi.WatchEvent{
 				Message: new(displayedMessage(&m, core.MessageState{})),
-				Routing: displayedRouting(&taken[i].Routing),
+				Routing: o.backend.displayedRouting(&taken[i].Routing),
 			})
 		}
 	}
@@ -195,12 +195,12 @@ func (o watcher) sendNew(t *tap.Tap) error {
 	return err
 }
 
-func displayedRouting(r *tap.Routing) *adminapi.Routing {
+func (a *backend) displayedRouting(r *tap.Routing) *adminapi.Routing {
 	out := &adminapi.Routing{Reached: r.Reached, Omitted: r.Omitted}
 	for _, o := range r.Outcomes {
 		out.Outcomes = append(out.Outcomes, adminapi.SubscriptionOutcome{
 			Result: string(o.Result), Queue: o.Queue, Client: o.Client, Filter: o.Filter, MessageID: o.MessageID,
-			Reason: o.Reason, Selector: o.Selector,
+			Reason: o.Reason, Selector: o.Selector, Label: a.queueLabel(o.Queue),
 		})
 	}
 	return out
@@ -208,7 +208,7 @@ func displayedRouting(r *tap.Routing) *adminapi.Routing {
 
 // addRouting completes the results of a publish from a tap that was opened before it. It leaves out what the tap has missed,
 // because the publish has succeeded in any case.
-func addRouting(ctx context.Context, t *tap.Tap, results []adminapi.TopicPublished) {
+func (a *backend) addRouting(ctx context.Context, t *tap.Tap, results []adminapi.TopicPublished) {
 	taken, _, _ := t.Take(ctx)
 	byID := make(map[string]*tap.Routing)
 	for i := range taken {
@@ -219,7 +219,7 @@ func addRouting(ctx context.Context, t *tap.Tap, results []adminapi.TopicPublish
 	}
 	for i := range results {
 		if r := byID[results[i].ID]; r != nil {
-			results[i].Routing = displayedRouting(r)
+			results[i].Routing = a.displayedRouting(r)
 		}
 	}
 }

@@ -104,6 +104,15 @@ func TestNewDeadLettersDoNotOvertakeHeldOnes(t *testing.T) {
 	})
 }
 
+func TestHoldingQueueIsLabeledWithItsSubscription(t *testing.T) {
+	withEndpoint(t, func(b *broker, _ *endpoint, topic string) {
+		b.holdCopy(topic, "")
+		s := must(b.client.Service("sns")).(*service)
+		b.equal("label", s.QueueLabel(b.holdingQueues()[0]), "dead letters for q of SNS topic "+topic[strings.LastIndex(topic, ":")+1:])
+		b.equal("label of an ordinary queue", s.QueueLabel("q"), "")
+	})
+}
+
 func TestHeldCopiesEndWithTheirSubscription(t *testing.T) {
 	withEndpoint(t, func(b *broker, _ *endpoint, topic string) {
 		b.call("Unsubscribe", b.holdCopy(topic, ""))

@@ -46,6 +46,8 @@ type Activity struct {
 	Messages int64
 	Enqueued uint64 // see Backlog.Enqueued
 	OldestAt int64  // see Backlog.OldestAt
+	Received bool   // see Backlog.Received
+	Delayed  bool   // see Backlog.Delayed
 	Rates    Rates
 	// Recent approximates the number of publishes and deliveries in the five minutes before the latest survey.
 	// Older operations fade out gradually, so the value of an idle queue reaches 0 after 15 minutes or more.
@@ -84,6 +86,7 @@ type Meter struct {
 	arrived  atomic.Uint64 // see Backlog.Enqueued
 	oldestAt atomic.Int64  // see Backlog.OldestAt
 	received atomic.Bool   // see Backlog.Received
+	delayed  atomic.Bool   // see Backlog.Delayed
 
 	// The remaining fields are guarded by Table.mu.
 	id       change.QID
@@ -122,6 +125,7 @@ type Backlog struct {
 	Enqueued uint64 // messages that have ever entered the queue
 	OldestAt int64  // lower bound on the enqueue times in Unix milliseconds; 0 if the queue is empty
 	Received bool   // some messages have a delivery record
+	Delayed  bool   // some messages are stored with a due time
 }
 
 // version grows whenever a message enters or leaves the queue.
@@ -134,6 +138,9 @@ func (m *Meter) SetBacklog(b Backlog) {
 	m.oldestAt.Store(b.OldestAt)
 	if m.received.Load() != b.Received {
 		m.received.Store(b.Received)
+	}
+	if m.delayed.Load() != b.Delayed {
+		m.delayed.Store(b.Delayed)
 	}
 }
 
@@ -160,6 +167,8 @@ func (m *Meter) activity(name string) Activity {
 		Enqueued: m.arrived.Load(),
 		Recent:   float64(m.recent),
 		Counters: m.counters(),
+		Received: m.received.Load(),
+		Delayed:  m.delayed.Load(),
 		OldestAt: m.oldestAt.Load(), Rates: m.rates(),
 	}
 }

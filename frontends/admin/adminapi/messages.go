@@ -138,12 +138,25 @@ type NewMessage struct {
 //openapi:request
 type PublishRequest struct {
 	Messages []NewMessage `json:"messages" schema:"minItems: 1, maxItems: 100"`
+	CopyOf   *MessageRef  `json:"copy_of,omitzero"`
+}
+
+// MessageRef names the stored message that the only message of a request is a copy of.
+//
+// The attributes that the copy shares with it need not follow the SQS rules. If its body, content type and attributes are
+// all as peekMessages returns them, the copy also gets the headers that only the original's protocol has.
+//
+//openapi:request
+type MessageRef struct {
+	Queue string `json:"queue"`
+	Ref   string `json:"ref"` // as peekMessages returns it
 }
 
 // PublishResponse holds one entry for each message of the request.
 type PublishResponse struct {
 	Messages []Published `json:"messages"`
-	// Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions.
+	// Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions. With copy_of,
+	// also what the copy lacks.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

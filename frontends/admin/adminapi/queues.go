@@ -12,9 +12,14 @@ var GetOverview = Operation[None, Overview]{
 	Method: "GET", Path: "/api/v1/overview",
 	Role: RoleMonitor, Action: "overview",
 	ID: "getOverview", Tag: "queues",
-	Summary:    "Get totals and the queues with the most messages",
-	Parameters: []Parameter{smallPageLimit},
-	Result:     "The overview.",
+	Summary: "Get totals and the queues with the most messages",
+	Parameters: []Parameter{smallPageLimit, {
+		Name:        "states",
+		Description: "Also count the messages of all queues by state.",
+		Type:        "boolean",
+		Schema:      "default: false",
+	}},
+	Result: "The overview.",
 }
 
 var ListDeadLetterQueues = Operation[None, DeadLetters]{
@@ -392,6 +397,11 @@ type Overview struct {
 	Enqueued       uint64      `json:"enqueued"` // messages enqueued since the queues were created
 	Largest        []QueueLoad `json:"largest"`  // the queues with the most messages
 	Others         int64       `json:"others"`   // messages in queues that are not listed in largest
+	// The stored queues that the most messages are entering, the highest rate first.
+	Busiest []QueueLoad    `json:"busiest" schema:"required: false"`
+	States  *MessageStates `json:"states,omitzero"`
+	// What the listed queues with generated names are for, by name. The wording may change.
+	Labels map[string]string `json:"labels,omitempty"`
 	// Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
 	DeadLetters     []QueueLoad `json:"dead_letters"`
 	MoreDeadLetters bool        `json:"more_dead_letters,omitzero"` // there are more dead-letter queues than were examined
@@ -409,6 +419,18 @@ type Overview struct {
 	// Likewise, those from release 0.1.0 that keep running although an anonymous client may have made them, and no
 	// longer could.
 	Unattributed []string `json:"unattributed,omitempty"`
+}
+
+// MessageStates counts the messages of all queues by state. If many queues have delayed or in-flight messages, the counts
+// can be several seconds old.
+type MessageStates struct {
+	Ready    int64 `json:"ready"`
+	Blocked  int64 `json:"blocked"`
+	InFlight int64 `json:"in_flight"`
+	Backoff  int64 `json:"backoff"` // the part of in_flight that waits for a retry
+	Delayed  int64 `json:"delayed"`
+	// A shard runs an earlier release, so the counts lack its messages.
+	Partial bool `json:"partial,omitzero"`
 }
 
 // QueueLoad holds the name and statistics of a queue.

@@ -91,7 +91,7 @@ var ListRetainedMessages = Operation[None, RetainedList]{
 		},
 		{Name: "filter", Description: "Topic filter. Without one, the list also has the topics that start with $."},
 	},
-	Result: "A page of retained messages. A search looks only at their topics.",
+	Result: "A page of retained messages. A search looks at their topics, and also finds a whole message ID.",
 }
 
 var DeleteRetainedMessages = Operation[None, RetainedDeleted]{
@@ -182,6 +182,8 @@ type TopicRequest struct {
 	Messages []NewMessage `json:"messages" schema:"minItems: 1, maxItems: 100"`
 	// Retain the last message. If its body is empty, the retained message is deleted instead.
 	Retain bool `json:"retain,omitzero"`
+	// The subject of each message, up to 100 characters. Only SNS topics accept it.
+	Subject string `json:"subject,omitempty"`
 }
 
 // TopicResponse holds one entry for each message of the request.
@@ -224,6 +226,8 @@ type SubscriptionOutcome struct {
 	// broadcast; the message is stored, and the queue's trace shows whether it accepts the copy.
 	Reason   string `json:"reason,omitempty"`
 	Selector string `json:"selector,omitempty"` // the first 400 bytes of the selector or filter policy that rejected the message
+	// What the queue is for, if its name is generated. The wording may change.
+	Label string `json:"label,omitempty"`
 }
 
 // Retained is the retained message of a topic.
