@@ -2,6 +2,7 @@
 
 import { APIError } from './api.js';
 import { el, fill, setText } from './dom.js';
+import { showSpaces } from './format.js';
 
 let ids = 0;
 
@@ -10,8 +11,11 @@ export const uniqueID = () => `x${++ids}`;
 
 export const link = (to, ...text) => el('a', { href: to }, ...text);
 
-// readableName shows the spaces and non-ASCII letters that the name of a session's queue has as percent escapes.
-export function readableName(queue) {
+// readableName shows the spaces and non-ASCII letters that the name of a session's queue has as percent escapes. It
+// also marks the spaces that a browser would hide.
+export const readableName = (queue) => showSpaces(unescapedName(queue)).replace(/ {2,}/g, (run) => '␣'.repeat(run.length));
+
+function unescapedName(queue) {
   if (!/^(mqtt|dsub)\//.test(queue)) return queue;
   try {
     return queue.replace(/(%20|%[89A-F][0-9A-F])+/g, decodeURIComponent);
@@ -65,8 +69,22 @@ export function table(label, columns) {
 // row creates a table row from strings or nodes. setText(i, text) updates cell i. On a phone, each cell shows its
 // data-label in place of the header.
 export function row(cells, columns) {
-  const made = cells.map((cell, i) => el('td', { class: kind(columns[i]), 'data-label': columns[i].replace('#', '') || null }, cell));
+  const made = cells.map((cell, i) => el('td', { class: kind(columns[i]), 'data-label': columns[i].replace('#', '') || null }, withSpaces(cell)));
   return { node: el('tr', {}, made), setText: (i, text) => setText(made[i], text) };
+}
+
+// withSpaces shows the white space around a cell that holds only a text or a code element.
+function withSpaces(cell) {
+  if (typeof cell === 'string') return showSpaces(cell);
+  if (cell?.tagName === 'CODE' && !cell.children.length) setText(cell, showSpaces(cell.textContent));
+  return cell;
+}
+
+// keepFocus is called once a pager has been redrawn. If the control that the user has pressed is no longer available, it
+// gives the focus to the first of the others that is.
+export function keepFocus(pressed, ...others) {
+  if (![document.body, pressed].includes(document.activeElement)) return; // the user has moved on
+  [pressed, ...others].find((control) => !control.disabled && control.checkVisibility())?.focus({ preventScroll: true });
 }
 
 // metric creates one entry of a "metrics" list for dom.sync. An item is a pair of a label and a text.

@@ -2,6 +2,9 @@
 
 import { button, code, field, problem, reason, text, uniqueID } from './components.js';
 import { el, fill, set } from './dom.js';
+import { showSpaces } from './format.js';
+import { inFormWords } from './formerrors.js';
+import { spaceTrimmer } from './spaces.js';
 
 // form renders input fields and shows the equivalent CLI command.
 //   - run() sends the change, and returns the content of the notice that reports it. If it throws, the form shows the
@@ -17,16 +20,19 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
   const equivalent = el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), line.node);
   const submit = el('button', { type: 'submit', class: danger ? 'danger' : 'main' }, label);
   const waiting = el('span', { class: 'about', hidden: true }, 'Waiting for the broker…');
-  const confirm = typed && text({ required: true });
+  const confirm = typed && text({ required: true, 'data-exact': 'true' });
   const dismiss = cancel && button('Cancel', cancel);
   const controls = el('fieldset', {},
-    fields, confirm && field(['Type ', el('code', {}, typed), ' to confirm'], confirm), equivalent, failed.node);
-  const node = el('form', { oninput: draw, onchange: draw, onsubmit: send },
+    fields, confirm && field(['Type ', el('code', {}, showSpaces(typed)), ' to confirm'], confirm), equivalent, failed.node);
+  const spaces = spaceTrimmer();
+  const node = el('form', { novalidate: true, oninput: spaces.edited, onchange: draw, onsubmit: send },
     controls, el('div', { class: 'buttons' }, submit, dismiss, waiting));
+  node.addEventListener('input', draw);
 
   async function send(event) {
     event.preventDefault();
-    if (submit.disabled) return;
+    await spaces.trim(node);
+    if (submit.disabled || !validate(node)) return;
     const focused = document.activeElement;
     clearNotice();
     failed.setText(null);
@@ -36,9 +42,9 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
       close?.();
       if (result) notice(result);
     } catch (err) {
-      failed.setText(err);
+      failed.setText(inFormWords(err, node));
       const unseen = !node.checkVisibility(); // for example, the user has left the page
-      if (unseen && err.name !== 'AbortError') failureNotice(err);
+      if (unseen && err.name !== 'AbortError') failureNotice(inFormWords(err, node));
     }
     setBusy(false);
     if (node.contains(focused)) focused.focus({ preventScroll: true });
@@ -54,17 +60,29 @@ export function form({ fields = [], command, label, danger, run, cancel, close, 
   function draw() {
     let said = '';
     try {
-      said = command();
+      said = spaces.preview(node, command);
     } catch {
       // The input is incomplete. The user sees the error when submitting the form.
     }
     equivalent.hidden = !said;
     line.setText(said);
-    const unconfirmed = confirm && confirm.value !== typed;
+    const unconfirmed = confirm && typable(confirm.value) !== typable(typed);
     submit.disabled = controls.disabled || unconfirmed || ready?.() === false;
   }
   draw();
   return node;
+}
+
+// typable returns a name without the marks of showSpaces, which no keyboard has.
+const typable = (name) => name.replaceAll('␣', ' ').trim();
+
+// validate points out the first invalid field of a form, and reports whether there is none. Unlike the browser's own
+// validation, it skips hidden fields, which do not apply and which the user cannot correct.
+function validate(node) {
+  const invalid = [...node.elements].find((input) => input.willValidate && !input.validity.valid && !input.closest('[hidden]'));
+  invalid?.closest('details')?.setAttribute('open', '');
+  invalid?.reportValidity();
+  return !invalid;
 }
 
 // dialog shows a modal form, which closes once run() has succeeded. It cannot be dismissed while run() is running.
@@ -90,7 +108,7 @@ export function dialog({ title, about = [], run, ...options }) {
     'aria-labelledby': id,
     oncancel: (event) => box.hasAttribute('closedby') && event.preventDefault(), // for browsers that ignore closedby
     onclose: () => box.remove(),
-  }, el('h2', { id }, title), [about].flat().map((p) => el('p', {}, p)), content);
+  }, el('h2', { id }, showSpaces(title)), [about].flat().map((p) => el('p', {}, p)), content);
   document.body.append(box);
   box.showModal();
   return box;

@@ -3,7 +3,7 @@
 import { get, identity, path } from './api.js';
 import { el, setText, sync } from './dom.js';
 import { button, code, link, queueLink, row, table } from './components.js';
-import { age, cli, count, plural, rate, timestamp, until } from './format.js';
+import { age, cli, count, isPast, plural, rate, timestamp, until } from './format.js';
 
 // The findings of a queue that is working, but whose messages are not due yet.
 const waiting = ['delayed', 'in_flight', 'backlog_draining'];
@@ -82,7 +82,7 @@ function clientText(r) {
 
 // stateText says whether a peeked message can be delivered, and otherwise what it waits for.
 export function stateText(m) {
-  const left = m.visible_at ? `, ${until(m.visible_at)} left` : '';
+  const left = m.visible_at && !isPast(m.visible_at) ? `, ${until(m.visible_at)} left` : '';
   switch (m.state) {
     case 'in_flight': return `in flight${left}`;
     case 'backoff': return `waiting for a retry${left}`;
@@ -91,11 +91,17 @@ export function stateText(m) {
   }
 }
 
+// isOutdated reports whether the passing of time has ended the state in which a message was peeked.
+export function isOutdated({ state, visible_at: due, expires_at: expiry }) {
+  if (['in_flight', 'delayed', 'backoff'].includes(state) && isPast(due)) return true;
+  return ['ready', 'delayed', 'backoff', 'blocked', 'paused'].includes(state) && isPast(expiry);
+}
+
 // stateProperties returns the labels and values that explain a peeked message's state.
 export const stateProperties = (m) => [
   ['Blocked by', m.blocked_by],
   [m.state === 'in_flight' ? 'Receiver' : 'Group held by', m.state === 'in_flight' || m.receiver ? clientText(m.receiver) : undefined],
-  ['Held since', m.received_at && `${timestamp(m.received_at)} (${age(m.received_at)} ago)`],
+  ['Held since', timestamp(m.received_at)],
 ];
 
 // producersTab lists the largest producers in queue.explanation.
@@ -120,6 +126,9 @@ export function producersTab(_, __, queue) {
   };
 }
 
+// labeledLink links to a queue of the overview, and shows a queue with a generated name by its label.
+export const labeledLink = ({ labels = {} }, name) => (Object.hasOwn(labels, name) ? queueLink(name, labels[name]) : queueLink(name));
+
 // attentionPanel lists the queues that need attention, given the overview. It is hidden if there are none.
 export function attentionPanel() {
   const title = 'Queues that need attention';
@@ -133,7 +142,7 @@ export function attentionPanel() {
       more.hidden = !overview.more_attention;
       sync(list, overview.attention, (q) => q.name, ({ name }) => {
         const text = el('span');
-        return { node: el('li', {}, el('p', {}, queueLink(name), ': ', text)), update: (q) => setLinkedText(text, q.text) };
+        return { node: el('li', {}, el('p', {}, labeledLink(overview, name), ': ', text)), update: (q) => setLinkedText(text, q.text) };
       });
     },
   };

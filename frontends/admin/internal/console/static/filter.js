@@ -19,10 +19,19 @@ export const filterFlags = (filter) => Object.fromEntries(Object.entries(filter)
 // unexpired selects the same messages as a search without conditions.
 export const unexpired = { state: states.filter((state) => state !== 'expired') };
 
+// anyState selects expired messages too.
+export const anyState = { state: states };
+
 // refFilter returns the filter that selects exactly the given stored messages.
 export function refFilter(messages) {
   const ref = messages.map((m) => m.ref);
   return messages.some((m) => m.state === 'expired') ? { ref, state: states } : { ref };
+}
+
+// byTypedID returns the filter that takes the text of the search box for a message ID, or null if it cannot be one.
+export function byTypedID({ loose_text: typed = '', ...others }) {
+  const isID = /^([\da-fA-F]{8}(-?[\da-fA-F]{4}){3}-?[\da-fA-F]{12}|ID:\S+)$/.test(typed.trim());
+  return isID && !others.id ? { ...others, id: [typed.trim()] } : null;
 }
 
 const phrases = {
@@ -45,7 +54,7 @@ export function filterText({ ref, as_of: asOf, ...others }) {
 
 const bodyInput = (query) => text({
   value: query.get('loose_text') ?? query.get('text'), 'aria-label': 'Text in the body',
-  placeholder: 'Text in the body, in any letter case', 'data-filter': true,
+  placeholder: 'Text in the body, or a message ID', 'data-filter': true,
 });
 const anyOf = (values, chosen) => choice([...new Set(['', ...values, chosen])].map((s) => [s, s.replaceAll('_', ' ') || 'any']), chosen);
 
@@ -77,11 +86,15 @@ export function filterForm(query, ...buttons) {
 export function historyForm(query, ...buttons) {
   const initial = (name) => query.getAll(name).join(' ');
   const time = (name) => el('input', { type: 'datetime-local', step: 1, max: '9999-12-31T23:59:59', value: timestamp(initial(name)).replace(' ', 'T') });
-  const inputs = { loose_text: bodyInput(query), id: text({ value: initial('id') }), from: time('from'), until: time('until'), outcome: anyOf(outcomes, initial('outcome')) };
+  const inputs = { loose_text: bodyInput(query), from: time('from'), until: time('until'), outcome: anyOf(outcomes, initial('outcome')) };
+  const shared = conditions.filter(([name]) => ['id', 'selector', 'group'].includes(name)).map(([name, label, detail]) => {
+    inputs[name] = text({ value: initial(name) });
+    return field(label, inputs[name], detail);
+  });
   return {
     nodes: [
       el('div', { class: 'tools' }, inputs.loose_text, buttons),
-      el('div', { class: 'grid' }, field('IDs', inputs.id), field('Finished from', inputs.from), field('Finished before', inputs.until), field('Outcome', inputs.outcome)),
+      el('div', { class: 'grid' }, shared, field('Finished from', inputs.from), field('Finished before', inputs.until), field('Outcome', inputs.outcome)),
     ],
     read: () => readFilter(inputs),
   };

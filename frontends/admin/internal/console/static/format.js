@@ -22,7 +22,7 @@ export function bytes(n) {
 // age formats the time elapsed since an API timestamp.
 export const age = (time) => (time ? duration(now() - Date.parse(time)) : '');
 export const isPast = (time) => Date.parse(time) <= now();
-export const until = (time) => duration(Date.parse(time) - now());
+export const until = (time) => duration(Math.max(Date.parse(time) - now(), 1000));
 
 // duration formats a number of milliseconds.
 export function duration(ms) {
@@ -36,6 +36,9 @@ export function duration(ms) {
 export const timestamp = (time) => (time ? new Date(time).toLocaleString('sv') : '');
 
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
+
+// showSpaces makes the white space around a name visible.
+export const showSpaces = (name) => name.replace(/^\s+|\s+$/g, (spaces) => '␣'.repeat(spaces.length));
 
 // shards formats a list of shard numbers.
 export const shards = (list) => `${list.length === 1 ? 'shard' : 'shards'} ${list.join(', ')}`;

@@ -2,7 +2,7 @@
 
 import { get, queryString } from './api.js';
 import { el, set, setText, sync } from './dom.js';
-import { empty, link, table, text } from './components.js';
+import { empty, keepFocus, link, table, text } from './components.js';
 import { count } from './format.js';
 
 const perPage = 50;
@@ -34,6 +34,7 @@ export function pagedList(options) {
   const order = () => query.get('sort') || initial || sorted;
   const reversed = () => query.get('reverse') === 'true';
   let changes = 0;
+  let pressed; // the link of the pager whose page is loading
 
   // change sets parameters and returns to the first page, without adding a history entry per keystroke.
   function change(values) {
@@ -43,6 +44,19 @@ export function pagedList(options) {
     drawOrder();
     refresh();
   }
+  // turn follows a link of the pager without building the page again, which would drop the focus.
+  function turn(e) {
+    if (e.ctrlKey || e.metaKey || e.shiftKey || e.altKey) return;
+    e.preventDefault();
+    const to = e.currentTarget.getAttribute('href');
+    if (to !== hash(query.get('after'))) history.pushState(null, '', to);
+    query.set('after', new URLSearchParams(to.split('?')[1]).get('after') ?? '');
+    pressed = e.currentTarget;
+    if (e.detail) scrollTo(0, 0); // not for the keyboard, whose focus must stay in view
+    changes++;
+    refresh();
+  }
+  for (const control of [first, previous, next]) control.addEventListener('click', turn);
   // sortBy goes from a column's order to its reverse, and then back to the list's own.
   function sortBy(sort) {
     if (sort !== order()) change({ sort, reverse: false });
@@ -84,13 +98,15 @@ export function pagedList(options) {
     set(first, 'href', query.get('after') ? hash('') : '');
     set(previous, 'href', page.count?.offset ? hash(page.count.previous) : '');
     set(next, 'href', page.next ? hash(page.next) : '');
+    if (pressed) keepFocus(pressed, previous, next, first);
+    pressed = null;
   }
   return {
     change, input, search, none, table: list.node,
     nodes: [tools, list.node, none, el('p', { class: 'pages' }, total, first, previous, next)],
     async poll(signal) {
       const asked = changes;
-      const page = await fetchPage({ ...Object.fromEntries(query), sort: order() }, signal);
+      const page = await fetchPage({ ...Object.fromEntries(query), search: query.get('search')?.trim(), sort: order() }, signal);
       if (asked === changes) draw(page); // otherwise, another poll follows
       return page;
     },

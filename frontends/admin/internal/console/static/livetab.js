@@ -5,7 +5,7 @@ import { el, setText } from './dom.js';
 import { button, code, problem, row, table, text } from './components.js';
 import { message, previewText } from './messagestab.js';
 import { outcomeList } from './routing.js';
-import { cli, count, plural } from './format.js';
+import { cli, count, plural, showSpaces } from './format.js';
 
 // The view keeps only the newest messages, within both limits.
 const maxRows = 200;
@@ -53,7 +53,7 @@ export function liveTab(query) {
       try {
         const events = await lines('topics/watch', { filter: filter.value, retained: retained.checked }, signal);
         if (lostAt) note(`The watch was interrupted at about ${lostAt.toLocaleTimeString('sv')}. Messages published between then and ${new Date().toLocaleTimeString('sv')} were missed.`);
-        [lostAt, state] = [null, `Watching ${filter.value}.`];
+        [lostAt, state] = [null, `Watching ${showSpaces(filter.value)}.`];
         for await (const e of events) {
           if (e.message) {
             seen++;
@@ -107,7 +107,7 @@ export function liveTab(query) {
 }
 
 function liveRow({ message: m, retained, routing }) {
-  const { node } = row([[el('code', {}, m.topic), retained && el('small', {}, ' retained')], preview(m), routing ? outcomeList(routing, m.id) : '–', new Date(m.enqueued_at).toLocaleTimeString('sv')], columns);
+  const { node } = row([[el('code', {}, showSpaces(m.topic)), retained && el('small', {}, ' retained')], preview(m), routing ? outcomeList(routing, m.id) : '–', new Date(m.enqueued_at).toLocaleTimeString('sv')], columns);
   node.chars = (m.body ?? m.body_base64 ?? '').length;
   return node;
 }

@@ -48,8 +48,12 @@ export function messageFields(initialKind, copied = {}) {
     delay: (!delayField.hidden && delay.value) || undefined,
     group: group.value || undefined,
     dedup_id: (!dedupField.hidden && dedup.value) || undefined,
-    priority: ['', String(defaultPriority)].includes(priority.value) ? undefined : Number(priority.value),
+    priority: chosenPriority() === defaultPriority ? undefined : chosenPriority(),
   });
+  function chosenPriority() {
+    if (priorityField.hidden) return copied.priority ?? defaultPriority;
+    return priority.value === '' ? defaultPriority : Number(priority.value);
+  }
   const grid = el('div', { class: 'grid message-options' },
     field('Content type', contentType), field('TTL', ttl, 'The message expires after this time.'),
     groupField, dedupField, delayField, priorityField);
@@ -58,7 +62,7 @@ export function messageFields(initialKind, copied = {}) {
     body: body.input,
     setTarget,
     get plain() {
-      return body.isText() && attributes.read().every((a) => a.type === 'String' && a.value);
+      return body.isText() && attributes.read().every((a) => a.type === 'String' && a.value && /^[\w.-]+$/.test(a.name));
     },
     flags: () => ({
       attribute: attributes.read().map((a) => `${a.name}=${a.value}`),
@@ -138,19 +142,21 @@ function attributeFields(initial) {
 }
 
 function attributeRow(had, remove) {
+  const isNew = had.name === undefined; // other protocols allow what the form does not, such as an empty value
   const hadType = had.type ?? 'String';
   const isBinary = (type) => type.startsWith('Binary');
   const types = [...new Set(['String', 'Number', 'Binary', hadType])]; // a copy can have a label, as in Number.int
-  const name = text({ required: true, value: had.name, placeholder: 'Name', 'aria-label': 'Attribute name' });
+  const name = text({ required: isNew, value: had.name, placeholder: 'Name', 'aria-label': 'Attribute name' });
+  const shownName = name.value;
   const type = choice(types.map((t) => [t, isBinary(t) ? `${t} (Base64)` : t]), hadType);
   type.ariaLabel = 'Attribute type';
   // The API returns a binary value as text if it is valid UTF-8.
   const shown = had.value_base64 ?? (isBinary(hadType) ? textToBase64(had.value ?? '') : had.value ?? '');
-  const value = exactText({ rows: 1, required: true, placeholder: 'Value', 'aria-label': 'Attribute value' }, shown);
+  const value = exactText({ rows: 1, required: isNew, placeholder: 'Value', 'aria-label': 'Attribute value' }, shown);
   return {
     node: el('div', { class: 'attribute' }, name, type, value.node, button('Remove', remove)),
     read() {
-      const attribute = { name: name.value.trim(), type: type.value };
+      const attribute = { name: !isNew && name.value === shownName ? had.name : name.value.trim(), type: type.value };
       const encoded = isBinary(type.value) || value.read() === had.value_base64;
       if (!encoded) return { ...attribute, value: value.read() };
       return { ...attribute, value_base64: checkedBase64(value.read(), `the attribute ${attribute.name}`) };

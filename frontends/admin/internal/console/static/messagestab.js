@@ -4,18 +4,19 @@ import { el, setText } from './dom.js';
 import { button, code, queueLink } from './components.js';
 import { stateProperties, stateText } from './explain.js';
 import { filterForm } from './filter.js';
+import { gone } from './recheck.js';
 import { searchTab, selectableRow } from './searchtab.js';
 import { messageActions, selectionActions } from './selection.js';
 import { sendDialog } from './send.js';
 import { exportDialog, importDialog, saveFile } from './transfer.js';
-import { age, bytes, count, timestamp, pretty } from './format.js';
+import { age, bytes, count, timestamp, pretty, showSpaces } from './format.js';
 
 const maxBodyChars = 64 << 10; // longer bodies are truncated for display
 const maxPrettyChars = 1 << 20; // longer JSON bodies are not pretty-printed
 const columns = ['Message', 'State', 'Group', '#Receives', '#Age', '#Size', 'Expires'];
 
 export const messagesTab = (name, app, queue, query) => searchTab(name, app, queue, {
-  title: 'Messages', at: '', noun: ['message', 'messages'], columns,
+  title: 'Messages', at: '', noun: ['message', 'messages'], columns, reverse: query.get('reverse') === 'true',
   nothing: (q) => (q.stats.messages
     ? 'No messages to show. The figures above include expired messages until the broker removes them.'
     : 'The queue is empty. Publish a message, or see the Connect tab for the addresses for clients.'),
@@ -56,7 +57,14 @@ function messageRow(queue, m, refresh) {
   const size = m.body_base64 ? atob(m.body_base64).length : new Blob([m.body ?? '']).size;
   const cells = ['', m.group ?? '', count(m.receives), '', bytes(size), timestamp(m.expires_at) || 'never'];
   const r = selectableRow(m, previewText(m), cells, columns, () => message(queue, m, refresh));
-  return { ...r, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
+  let drawnState = m.state;
+  return { ...r, update() {
+    r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', '));
+    r.setText(3, count(m.receives));
+    r.setText(4, age(m.enqueued_at));
+    if (drawnState !== m.state) r.redrawDetails();
+    drawnState = m.state;
+  } };
 }
 
 // message renders a message's details and action buttons. A retained message or a history entry is in no queue: pass
@@ -71,10 +79,10 @@ export function message(queue, m, refresh) {
   return el('div', { class: 'message' },
     !m.finished?.content_dropped && body(m),
     el('dl', { class: 'properties' }, properties.map(([k, v]) => [el('dt', {}, k), el('dd', {}, v)])),
-    m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, a.name), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
+    m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, showSpaces(a.name)), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
     queue && el('div', { class: 'buttons' },
-      !m.entries && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
-      messageActions(queue.name, m, refresh)));
+      button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
+      m.state !== gone && messageActions(queue.name, m, refresh)));
 }
 
 function body(m) {

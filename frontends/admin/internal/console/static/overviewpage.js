@@ -4,15 +4,13 @@ import { get, ready, request } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
 import { confirmDiscards } from './discards.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { attentionPanel } from './explain.js';
-import { button, link, metric, partialWarning, queueLink, row, table } from './components.js';
+import { attentionPanel, labeledLink } from './explain.js';
+import { button, link, metric, partialWarning, row, table } from './components.js';
 import { dialog } from './dialog.js';
 import { age, atLeast, cli, count, plural, rate } from './format.js';
 import { resourcePanels } from './resources.js';
 import { addressTable } from './connect.js';
 
-// The page's "Ready", "In flight" and "Delayed" totals include only the maxSampled largest queues.
-const maxSampled = 100;
 const maxListed = 8;
 const maxNamed = 5; // maximum number of dead-letter queues that the warning banner lists by name
 
@@ -30,7 +28,7 @@ export function overviewPage(_, __, { node }) {
   const resources = resourcePanels();
   const pollHistory = historyPoller('history', [...charts, ...resources.charts]);
   const deepest = queueTable('Largest queues', 'Messages', (q) => atLeast(q.stats, count(q.stats.messages)));
-  const busiest = queueTable('Busiest queues', 'Enqueued', (q) => `${rate(q.rate)}/s`);
+  const busiest = queueTable('Busiest queues', 'Enqueued', ({ stats }) => (stats.in_rate ? atLeast(stats, `${rate(stats.in_rate)}/s`) : 'measuring…'));
   const letters = el('span', { class: 'list' });
   const more = el('span');
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
@@ -43,7 +41,6 @@ export function overviewPage(_, __, { node }) {
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
   const rest = el('div', { class: 'stack' }, failing, warnings, stopped, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
-  const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
     const state = await ready(signal);
@@ -57,7 +54,7 @@ export function overviewPage(_, __, { node }) {
       return;
     }
     const [all, own, cluster] = await Promise.all([
-      get('overview', { limit: maxSampled }, signal), get('node', {}, signal), node.name ? get('cluster', {}, signal) : { problems: [] },
+      get('overview', { limit: maxListed, states: true }, signal), get('node', {}, signal), node.name ? get('cluster', {}, signal) : { problems: [] },
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
@@ -80,35 +77,26 @@ export function overviewPage(_, __, { node }) {
   }
   function draw(all) {
     const deadLetterQueues = all.dead_letters.filter((q) => q.stats.messages);
-    const sum = (of, queues = all.largest) => queues.reduce((n, q) => n + (q.stats[of] ?? 0), 0);
-    const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
-    const total = (label, n) => [label + less, atLeast(all, count(n))];
-    seen.groups ||= sum('blocked') > 0;
-    seen.retries ||= sum('backoff') > 0;
+    const messagesIn = (queues) => queues.reduce((n, q) => n + q.stats.messages, 0);
+    const { states } = all;
+    const total = (label, n) => [label, atLeast({ partial: all.partial || states.partial }, count(n))];
+    seen.groups ||= states.blocked > 0;
+    seen.retries ||= states.backoff > 0;
     sync(metrics, [
-      total('Ready', sum('ready')), seen.groups && total('Waiting for their group', sum('blocked')),
-      total(seen.retries ? 'In flight or waiting for a retry' : 'In flight', sum('in_flight')), total('Delayed', sum('delayed')),
+      total('Ready', states.ready), seen.groups && total('Waiting for their group', states.blocked),
+      total(seen.retries ? 'In flight or waiting for a retry' : 'In flight', states.in_flight), total('Delayed', states.delayed),
       ['Queues', count(all.queues)], all.internal_queues && ['Internal queues', count(all.internal_queues)],
-      ['Dead letters', atLeast({ partial: all.partial || all.more_dead_letters }, count(sum('messages', deadLetterQueues)))],
+      ['Dead letters', atLeast({ partial: all.partial || all.more_dead_letters }, count(messagesIn(deadLetterQueues)))],
     ].filter(Boolean), (f) => f[0], metric);
-    charts[0].setCurrent({ messages: sum('messages') + (all.others ?? 0) });
+    charts[0].setCurrent({ messages: messagesIn(all.largest) + (all.others ?? 0) });
     attention.update(all);
     incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;
-    sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);
+    sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, (q) => deadLetterCount(all, q));
     setText(more, deadLetterQueues.length > maxNamed ? ` and ${plural(deadLetterQueues.length - maxNamed, 'other queue')}` : '');
 
-    const measured = before.size > 0; // the rate of a queue is known only from the second poll on
-    const time = performance.now();
-    for (const q of all.largest) {
-      const last = before.get(q.name);
-      q.rate = last ? Math.max(0, (q.stats.enqueued - last.enqueued) / ((time - last.time) / 1000)) : 0;
-    }
-    before.clear();
-    for (const q of all.largest) before.set(q.name, { enqueued: q.stats.enqueued, time });
-    deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
-    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No messages are entering stored queues.' : 'Measuring…');
-    setText(busiest.heading, all.queues + all.internal_queues > maxSampled ? `Busiest of the ${maxSampled} largest queues` : 'Busiest queues');
+    deepest.update(all, all.largest.filter((q) => q.stats.messages > 0), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
+    busiest.update(all, all.busiest, `No messages are entering stored queues${all.partial ? ' on the reachable shards' : ''}.`);
     lists.hidden = !all.queues && !all.internal_queues;
     start.hidden = !lists.hidden;
     if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'),
@@ -147,22 +135,21 @@ function check(c) {
   return { node: el('li', {}, el('b', {}, c.name), ' ', detail), update: (next) => setText(detail, next.ok ? next.detail : `failed: ${next.detail}`) };
 }
 
-function deadLetterCount({ name }) {
+function deadLetterCount(overview, { name }) {
   const n = el('span');
-  return { node: el('span', {}, queueLink(name), ' ', n), update: (q) => setText(n, `(${atLeast(q.stats, count(q.stats.messages))})`) };
+  return { node: el('span', {}, labeledLink(overview, name), ' ', n), update: (q) => setText(n, `(${atLeast(q.stats, count(q.stats.messages))})`) };
 }
 
 function queueTable(title, column, value) {
   const columns = ['Queue', `#${column}`, '#Oldest'];
   const t = table(title, columns);
   const none = el('p', { class: 'empty' });
-  const heading = el('h2', {}, title);
-  return { heading, node: el('section', {}, heading, t.node, none), update(queues, otherwise) {
+  return { node: el('section', {}, el('h2', {}, title), t.node, none), update(overview, queues, otherwise) {
     t.node.hidden = !queues.length;
     none.hidden = queues.length > 0;
     setText(none, otherwise);
     sync(t.body, queues, (q) => q.name, (q) => {
-      const r = row([queueLink(q.name), '', ''], columns);
+      const r = row([labeledLink(overview, q.name), '', ''], columns);
       return { node: r.node, update(next) { r.setText(1, value(next)); r.setText(2, age(next.stats.oldest) || '–'); } };
     });
   } };

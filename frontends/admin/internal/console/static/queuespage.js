@@ -33,7 +33,7 @@ export function queuesPage(query, { refresh }) {
   return {
     title: 'Queues', poll,
     node: el('div', {}, el('div', { class: 'tools' }, list.search('Search by name'), el('label', {}, internal, ' Show internal queues'),
-      button('Add a new queue', () => create(query.get('search') ?? ''), 'main needs-operator')), incomplete, more, list.nodes),
+      button('Add a new queue', () => create(query.get('search')?.trim() ?? ''), 'main needs-operator')), incomplete, more, list.nodes),
   };
 }
 

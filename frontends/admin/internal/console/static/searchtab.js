@@ -2,15 +2,20 @@
 
 import { get, path, queryString } from './api.js';
 import { el, fill, set, setText } from './dom.js';
-import { button, empty, problem, queueHash, reason, row, table } from './components.js';
-import { refFilter } from './filter.js';
+import { button, choice, empty, keepFocus, problem, queueHash, reason, row, table } from './components.js';
+import { isOutdated } from './explain.js';
+import { byTypedID, refFilter } from './filter.js';
 import { count, plural } from './format.js';
+import { inFormWords } from './formerrors.js';
+import { gone, rechecker } from './recheck.js';
+import { spaceTrimmer } from './spaces.js';
 
 const perPage = 20;
 const notSearched = 'The text is not looked for in attributes, or in bodies that are compressed or encoded in Base64.';
 
 // searchTab is a tab that searches a queue or its history, and lets the user select what it finds.
 //   - at is the tab's part of the URL, and fixed holds the parameters that every search request has.
+//   - reverse, if given, lets the user choose the order, and says whether the newest come first at the start.
 //   - noun is the singular and plural for what is listed.
 //   - total(q), fingerprint(q) and nothing(q) take the queue. The list is out of date once the fingerprint has changed,
 //     and nothing returns the text for an empty list.
@@ -27,12 +32,19 @@ export function searchTab(name, app, queue, options) {
   const status = el('span', { role: 'status' });
   const bar = el('progress', { 'aria-label': 'Search progress' });
   const cancel = button('Cancel', () => search.stop.abort());
-  const resume = button('Continue the search', () => find());
+  const resume = button('Continue the search', () => find().then(() => keepFocus(resume, next, previous)));
   const range = el('span');
-  const previous = button('Previous', () => turn(-perPage));
-  const next = button('Next', () => turn(perPage));
+  const previous = button('Previous', () => turn(-perPage).then(() => keepFocus(previous, next)));
+  const next = button('Next', () => turn(perPage).then(() => keepFocus(next, resume, previous)));
+  const order = choice([['', 'Queue order'], ['true', 'Newest first']], options.reverse ? 'true' : '');
+  Object.assign(order, { ariaLabel: 'Order', hidden: options.reverse === undefined, onchange: () => searchForm.requestSubmit() });
+  const foundByID = el('p', { class: 'stale', hidden: true }, 'The text is a message ID. ',
+    button('Look for it in the bodies instead', () => restart(false), 'plain'));
   const exportButton = button('Export', () => exportAs(selection().filter ?? matches()));
-  const form = makeForm([el('button', { type: 'submit', class: 'main' }, 'Search'), exportButton], refresh);
+  const form = makeForm([order, el('button', { type: 'submit', class: 'main' }, 'Search'), exportButton], refresh);
+  const spaces = spaceTrimmer();
+  const searchForm = el('form', { role: 'search', onsubmit: submit, oninput: spaces.edited }, form.nodes);
+  searchForm.addEventListener('input', draw);
   const selectAll = button('', () => select(matches()));
   const chosen = el('span');
   const actions = makeActions(selection, () => { select(null); refresh(); });
@@ -46,11 +58,13 @@ export function searchTab(name, app, queue, options) {
   // The selection is either the ticked messages by ref, or the filter for all matches. Only the user adds to it.
   const ticked = new Map();
   let all = null;
+  const recheck = rechecker(name);
+  const checked = {}; // the queue's fingerprint and pause when the messages were last read again
 
   const filtered = () => Object.keys(filter).length > 0;
   const isEdited = () => JSON.stringify(form.read()) !== JSON.stringify(filter);
   const shown = () => search.rows.slice(search.first, search.first + perPage);
-  const matches = () => ({ ...filter, as_of: search.asOf });
+  const matches = () => ({ ...search.byID ?? filter, as_of: search.asOf });
 
   function selection() {
     return { filter: ticked.size ? refFilter([...ticked.values()]) : all };
@@ -77,20 +91,22 @@ export function searchTab(name, app, queue, options) {
     draw();
     try {
       while (s.cursor !== undefined && s.rows.length < goal) {
-        const query = { ...(all ?? filter), ...fixed, after: s.cursor, limit: goal - s.rows.length };
+        const query = { ...(all ?? s.byID ?? filter), ...s.parameters, after: s.cursor, limit: goal - s.rows.length };
         const page = await get(path('queues', name, 'messages'), query, AbortSignal.any([leave, s.stop.signal]));
         if (s !== search) return;
         const rows = page.messages.map((m) => makeRow(m, refresh));
         list.body.append(...rows.map((r) => r.node));
         s.rows.push(...rows);
         s.cursor = page.next;
-        s.asOf = page.as_of;
+        if (!s.asOf || !s.parameters.reverse) s.asOf = page.as_of; // in reverse, later pages bring nothing newer
         s.examined += page.examined ?? 0;
         s.damaged += page.damaged ?? 0;
+        const isNoID = s.byID && s.cursor === undefined && !s.rows.length;
+        if (isNoID) Object.assign(s, { byID: null, cursor: '', examined: 0, damaged: 0 }); // so search the bodies
         draw();
       }
     } catch (err) {
-      if (err.name !== 'AbortError') s.error = err.status === 400 ? err : new Error(`The search is incomplete: ${reason(err)}`);
+      if (err.name !== 'AbortError') s.error = err.status === 400 ? inFormWords(err, searchForm) : new Error(`The search is incomplete: ${reason(err)}`);
     }
     s.running = false;
     if (s === search && s.first && s.first === s.rows.length && s.cursor === undefined) turn(-perPage);
@@ -101,7 +117,21 @@ export function searchTab(name, app, queue, options) {
     for (const r of shown()) r.fold();
     search.first += by;
     fill(list.body, shown().map((r) => r.node));
-    find();
+    return find();
+  }
+
+  // update reads the shown and ticked messages again if their states may have changed. It does not do so at every change
+  // of a busy queue, because the audit log records each read.
+  async function update(q) {
+    const current = { fingerprint: fingerprint(q), pause: q.paused_at };
+    const listed = shown().map((r) => r.message).filter((m) => m.state !== gone);
+    const selectionMayBeGone = ticked.size > 0 && checked.fingerprint !== current.fingerprint;
+    const statesChanged = checked.pause !== current.pause || listed.some(isOutdated);
+    if (q.stats.partial || !(selectionMayBeGone || statesChanged)) return;
+    if (!await recheck([...listed, ...ticked.values()], search.parameters, leave)) return;
+    Object.assign(checked, current);
+    for (const [ref, m] of ticked) if (m.state === gone) ticked.delete(ref);
+    draw();
   }
 
   function draw() {
@@ -117,6 +147,7 @@ export function searchTab(name, app, queue, options) {
     bar.hidden = cancel.hidden = !running || !filtered();
     failed.setText(error ?? (damaged ? new Error(`Skipped ${plural(damaged, 'damaged message')}, which cannot be read.`) : null));
     list.node.hidden = !shown().length;
+    foundByID.hidden = !search.byID || !rows.length;
     none.hidden = rows.length > 0 || !complete || (filtered() && !filter.loose_text) || damaged > 0;
     setText(none, filter.loose_text ? notSearched : nothing(queue.now));
     drawPages(complete ? rows.length : size, complete || !filtered());
@@ -151,13 +182,18 @@ export function searchTab(name, app, queue, options) {
     toolbar.hidden = !search.rows.length && !ticked.size;
     selected.hidden = !all && !ticked.size;
     exportButton.disabled = !ticked.size && (isEdited() || !search.asOf);
-    for (const r of shown()) r.box.checked = !!all || ticked.has(r.message.ref);
+    for (const { box, message } of shown()) {
+      box.disabled = message.state === gone;
+      box.checked = !box.disabled && (!!all || ticked.has(message.ref));
+    }
     actions.update?.(all ? search.rows.map((r) => r.message) : [...ticked.values()]);
   }
 
-  function restart() {
+  function restart(mayBeID = true) {
     search.stop?.abort();
-    search = { rows: [], first: 0, cursor: '', examined: 0, damaged: 0 };
+    const parameters = { reverse: order.value, ...fixed };
+    search = { rows: [], first: 0, cursor: '', examined: 0, damaged: 0, parameters, byID: mayBeID ? byTypedID(filter) : null };
+    checked.pause = queue.now.paused_at;
     all = null; // the new list may have more matches
     seen = fingerprint(queue.now);
     fill(list.body);
@@ -168,19 +204,20 @@ export function searchTab(name, app, queue, options) {
     seen = undefined;
     app.refresh();
   }
-  function submit(e) {
+  async function submit(e) {
     e.preventDefault();
+    await spaces.trim(searchForm);
     filter = form.read();
     ticked.clear();
-    history.replaceState(null, '', queueHash(name, at) + queryString(filter));
+    history.replaceState(null, '', queueHash(name, at) + queryString({ ...filter, reverse: order.value }));
     if (leave) restart();
   }
   queue.reload = refresh;
   list.body.addEventListener('change', tick);
   return {
     node: el('section', {}, el('h2', { class: 'hidden' }, title),
-      el('form', { role: 'search', onsubmit: submit, oninput: draw }, form.nodes), edited,
-      el('p', { class: 'tools' }, status, bar, cancel), failed.node, stale, toolbar, list.node, none,
+      searchForm, edited,
+      el('p', { class: 'tools' }, status, bar, cancel), failed.node, foundByID, stale, toolbar, list.node, none,
       el('p', { class: 'pages' }, range, previous, next, resume)),
     async poll(signal, q) {
       leave = signal;
@@ -191,6 +228,7 @@ export function searchTab(name, app, queue, options) {
         const loaded = restart();
         if (!filtered()) await loaded; // a search may take long, and shows its own progress
       } else if (changed && !stale.firstChild) fill(stale, 'The queue has changed. ', button('Refresh', refresh, 'plain'));
+      update(q); // in the background, because it may read a long queue
       draw();
     },
   };
@@ -208,5 +246,5 @@ export function selectableRow(message, preview, cells, columns, makeDetails) {
   const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick: () => unfold(!details) }, preview);
   const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${message.id}` });
   const r = row([el('div', { class: 'pick' }, box, open), ...cells], columns);
-  return { ...r, message, box, fold: () => unfold(false) };
+  return { ...r, message, box, fold: () => unfold(false), redrawDetails: () => details && unfold(true) };
 }

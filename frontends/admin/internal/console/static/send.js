@@ -4,7 +4,7 @@ import { get, request, path } from './api.js';
 import { el } from './dom.js';
 import { field, text } from './components.js';
 import { dialog, withWarning } from './dialog.js';
-import { cli } from './format.js';
+import { cli, showSpaces } from './format.js';
 import { messageFields } from './messagefields.js';
 import { publishResult } from './routing.js';
 
@@ -42,11 +42,11 @@ export function sendDialog(queue, kind, refresh, copied = undefined) {
     fields: [copied && field('Queue', to), ...message.fields],
     command: () => message.plain && message.body.value && cli('pub', [to.value, message.body.value], message.flags()),
     async run() {
-      const messages = [message.message()];
-      const { messages: [sent], warnings } = await request('POST', path('queues', to.value, 'messages'), { messages });
+      const body = { messages: [message.message()], copy_of: copied && { queue, ref: copied.ref } };
+      const { messages: [sent], warnings } = await request('POST', path('queues', to.value, 'messages'), body);
       refresh();
       if (sent.duplicate) return `Dropped as a duplicate of ${sent.id}.`;
-      return withWarning(`Published to ${to.value} as ${sent.id}.`, warnings?.join('; '));
+      return withWarning(`Published to ${showSpaces(to.value)} as ${sent.id}.`, warnings?.join('; '));
     },
   });
 }
@@ -56,21 +56,30 @@ export function publishDialog(topic, refresh, kind = '') {
   const message = messageFields(kind);
   const to = text({ required: true, value: topic });
   const retain = el('input', { type: 'checkbox' });
+  const retainField = field('Retain', retain, 'An empty body clears the retained message.');
+  const subject = text({ 'data-exact': 'true' });
+  const subjectField = field('Subject', subject, 'Optional. Subscribers get it in the JSON envelope.');
+  function drawFields() {
+    retainField.hidden = to.value.trim().startsWith('sns/');
+    subjectField.hidden = !retainField.hidden;
+  }
+  to.addEventListener('input', drawFields);
+  drawFields();
   followTarget(to, message, describeTopic);
-  const flags = () => ({ ...message.flags(), retain: retain.checked });
+  const options = () => (retainField.hidden ? { subject: subject.value } : { retain: retain.checked });
+  const flags = () => ({ ...message.flags(), retain: options().retain });
   dialog({
     title: 'Publish to a topic', label: 'Publish',
     fields: [
       field('Topic', to, 'Levels separated by /, such as orders/eu/new.'),
-      ...message.fields,
-      field('Retain', retain, 'An empty body clears the retained message.'),
+      subjectField, ...message.fields, retainField,
     ],
-    command: () => message.plain && to.value && cli('topic pub', [to.value, message.body.value], flags()),
+    command: () => message.plain && !options().subject && to.value && cli('topic pub', [to.value, message.body.value], flags()),
     async run() {
-      const body = { topic: to.value, messages: [message.message()], retain: retain.checked };
+      const body = { topic: to.value, messages: [message.message()], ...options() };
       const { messages: [sent], warning } = await request('POST', 'topics/messages?routing=true', body);
       refresh();
-      return withWarning(publishResult(sent, /[1-9]/.test(body.messages[0].delay ?? '')), warning);
+      return withWarning(publishResult(sent, body), warning);
     },
   });
 }

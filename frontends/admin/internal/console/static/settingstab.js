@@ -13,10 +13,10 @@ const edited = [
   { key: 'delay', flag: 'delay', label: 'Delay', detail: 'How long a new message is hidden.' },
   { key: 'retention', flag: 'retention', label: 'Retention', detail: 'How long a message is kept, such as 4d, or unlimited.' },
   { key: 'history', flag: 'history', label: 'History', detail: 'How long finished messages are kept for search and replay, such as 7d; 0s: off.' },
-  { key: 'delivery_rate', flag: 'delivery-rate', label: 'Delivery rate', detail: 'For all consumers together, such as 50/s, 600/m or 100/h; empty: no limit.' },
+  { key: 'delivery_rate', flag: 'delivery-rate', label: 'Delivery rate', detail: 'For all consumers together, such as 50/s, 600/m or 100/h, or unlimited.' },
   { key: 'receive_wait', flag: 'receive-wait', label: 'Receive wait', detail: 'Default long-polling wait time.' },
   { key: 'idle_expiry', flag: 'idle-expiry', label: 'Idle expiry', detail: 'Delete the queue after it is unused for this long; unlimited: never.' },
-  { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber; empty: the protocol limit. 0 turns prefetching off.' },
+  { key: 'prefetch', flag: 'prefetch', label: 'Prefetch', detail: 'Unacknowledged messages per subscriber. If it is not set, the protocol limit applies. 0 turns prefetching off.' },
   { key: 'dead_letter.queue', flag: 'dead-letter-queue', label: 'Dead-letter queue', detail: 'Optional. It is created on demand.', optional: true },
   { key: 'dead_letter.max_receives', flag: 'dead-letter-max-receives', label: 'Max receives', detail: 'Receives allowed before a message is dead-lettered.' },
   { key: 'max_message_size', flag: 'max-message-size', label: 'Max message size', detail: 'Such as 64KiB, or unlimited. The protocol limit also applies.' },
@@ -30,6 +30,8 @@ const edited = [
   },
   { key: 'tags', flag: 'tags', label: 'Tags', detail: 'One NAME=VALUE per line.', optional: true },
 ];
+
+const canBeUnlimited = ['retention', 'delivery_rate', 'idle_expiry', 'max_message_size', 'max_messages', 'max_size'];
 
 export function settingsTab(name, app) {
   const [above, editable, below] = [el('div'), el('div', { class: 'needs-operator' }), el('div')];
@@ -75,6 +77,28 @@ function storedText(q, key) {
   return String(valueAt(settings, key) ?? (key === 'content_dedup' ? false : ''));
 }
 
+// sourceOf says where a value comes from that is not the queue's own, and otherwise returns ''.
+function sourceOf(q, key) {
+  if (policyOf(q, key)) return `from policy ${policyOf(q, key)}`;
+  return originOf(q, key) === 'default' ? 'the default' : '';
+}
+
+// checkRemovable throws if the queue has no value of its own that emptying a field could remove.
+function checkRemovable(q, { key, label, was }) {
+  if (!sourceOf(q, key)) return;
+  const example = canBeUnlimited.includes(key) && was !== 'unlimited' ? ', such as unlimited' : '';
+  throw new Error(`Nothing was saved. ${label} is ${was}, which is ${sourceOf(q, key)}, so an empty field does not remove it. `
+    + `Enter another value${example}${policyOf(q, key) ? ', or change the policy' : ''}.`);
+}
+
+// stillApplies describes what the saved queue has in a field although the user has removed it, or returns ''.
+function stillApplies(q, { key, label, input }) {
+  const value = storedText(q, key);
+  const typedTags = key === 'tags' && new Set(pairs(input.value).map(([name]) => name));
+  const remains = typedTags ? pairs(value).some(([name]) => !typedTags.has(name)) : value && !input.value;
+  return remains ? ` ${label} is now ${value.replaceAll('\n', ', ')}${sourceOf(q, key) && `, which is ${sourceOf(q, key)}`}.` : '';
+}
+
 // settingField creates the field of one setting. It follows the queue's value, "was", until the user edits it.
 function settingField(setting) {
   const { key, label, detail, options } = setting;
@@ -90,6 +114,7 @@ function settingField(setting) {
     const changed = stored !== self.was;
     if (changed && !self.isEdited()) input.value = stored;
     self.was = stored;
+    if (input.type === 'text') input.defaultValue = stored; // the form trims only other values
     if (!self.isEdited()) setText(conflict, '');
     else if (changed) setText(conflict, `Someone else has changed this to ${stored || 'nothing'}.`);
     const policy = policyOf(q, key);
@@ -109,8 +134,9 @@ function edit({ name, kind, internal }, app) {
   const goesWithLimit = (e) => internal && e.key === 'overflow' && fields.some((f) => isLimit(f.key) && f.isEdited());
   const changed = () => fields.filter((e) => (e.isEdited() || goesWithLimit(e)) && (e.input.value || e.optional));
   // Emptying a field removes the queue's own value, so that a policy or the default applies.
-  const unset = () => fields.filter((e) => e.was && !e.input.value && !e.optional).map((e) => e.key);
-  let latest; // the queue's version
+  const emptied = () => fields.filter((e) => e.was && !e.input.value && !e.optional);
+  const unset = () => emptied().map((e) => e.key);
+  let latest; // the queue
   let version; // the version that a change is based on
   // If someone else changes a setting that the user has edited, the version stays behind until the broker has refused it.
   let conflict = false;
@@ -124,6 +150,7 @@ function edit({ name, kind, internal }, app) {
       return Object.keys(flags).length ? cli('queue set', [name], flags) : '';
     },
     async run() {
+      for (const e of emptied()) checkRemovable(latest, e);
       const next = unset().length ? { unset: unset() } : {};
       for (const { key, input: { value } } of changed()) {
         const [outer, inner] = key.split('.');
@@ -134,14 +161,15 @@ function edit({ name, kind, internal }, app) {
       if (!Object.keys(next).length) return 'No setting was changed.';
       await confirmDiscards(path('queues', name), next);
       try {
-        const { warning } = await saveIf('PATCH', path('queues', name), version, next);
+        const saved = await saveIf('PATCH', path('queues', name), version, next);
+        const remaining = fields.filter((e) => e.isEdited()).map((e) => stillApplies(saved, e)).join('');
         for (const e of fields) e.was = e.input.value;
-        return withWarning(`Saved the settings of ${name}.`, warning);
+        return withWarning(`Saved the settings of ${name}.${remaining}`, saved.warning);
       } catch (err) {
         if (err.code !== 'definition_changed') throw err;
         update(await get(path('queues', name)));
         conflict = false;
-        version = latest;
+        version = latest.version;
         throw new Error('Nothing was saved, because someone else has changed the queue. Check the form, and save again.');
       } finally {
         app.refresh();
@@ -151,8 +179,8 @@ function edit({ name, kind, internal }, app) {
   function update(q) {
     for (const e of fields) conflict = e.update(q) || conflict;
     conflict &&= fields.some((e) => e.isEdited());
-    latest = q.version;
-    if (!conflict) version = latest;
+    latest = q;
+    if (!conflict) version = q.version;
     node.dispatchEvent(new Event('change')); // the CLI equivalent may differ now
   }
   return { node, update };
