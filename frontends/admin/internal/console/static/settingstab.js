@@ -73,6 +73,7 @@ function mustChooseOverflow(q) {
 function storedText(q, key) {
   const settings = q.effective_settings;
   if (key === 'overflow' && mustChooseOverflow(q)) return '';
+  if (key === 'delivery_rate') return settings.delivery_rate || 'unlimited';
   if (key === 'tags') return Object.entries(settings.tags ?? {}).map((t) => t.join('=')).sort().join('\n');
   return String(valueAt(settings, key) ?? (key === 'content_dedup' ? false : ''));
 }
