@@ -97,7 +97,8 @@ async function checkConfirmation() {
   await goBack();
   assert.ok(await button("Cancel", dialog).isDisabled());
   await change.release();
-  await noticed("Copy the secret now");
+  await page.locator("#secrets", { hasText: "Copy the secret now" }).waitFor();
+  await button("I have saved this").click();
   step("a confirmation within a dialog");
 }
 
