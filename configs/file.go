@@ -67,6 +67,8 @@ type decoder struct {
 	mode   fs.FileMode
 	lines  []string
 	redact bool // if true, errors must not quote the current value, which may contain a secret
+
+	keepConfigDir bool // leave configDirPrefix in the values
 }
 
 // parse returns the only document in the YAML text, or nil if there is none.
@@ -250,7 +252,12 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 // parseText parses the text of node n into v. In a file, a leading configDirPrefix stands for the file's directory.
 func (d decoder) parseText(f Field, v reflect.Value, n ast.Node) error {
 	text, err := nodeText(n)
-	if rest, ok := strings.CutPrefix(text, configDirPrefix); ok && d.isFile {
+	rest, inConfigDir := strings.CutPrefix(text, configDirPrefix)
+	if inConfigDir && d.keepConfigDir && f.typ.Kind() == reflect.String {
+		allocate(v).SetString(text)
+		return nil
+	}
+	if inConfigDir && d.isFile {
 		text, err = filepath.Abs(filepath.Join(filepath.Dir(d.source), rest))
 	}
 	if err != nil {
@@ -258,7 +265,7 @@ func (d decoder) parseText(f Field, v reflect.Value, n ast.Node) error {
 	}
 
 	err = f.parse(v, text)
-	if err != nil && d.redact && !f.isPath() {
+	if err != nil && d.redact && !f.IsPath() {
 		return errors.New("invalid value")
 	}
 	return err

@@ -33,8 +33,8 @@ func CheckPath(path string) error {
 	return nil
 }
 
-// isPath reports whether the setting names a file or a directory.
-func (f Field) isPath() bool {
+// IsPath reports whether the setting names a file or a directory.
+func (f Field) IsPath() bool {
 	name := "_" + f.name()
 	return f.path || strings.HasSuffix(name, "_file") || strings.HasSuffix(name, "_dir")
 }

@@ -95,7 +95,10 @@ func (f Field) text(v reflect.Value) string {
 }
 
 // export converts v to nil, a scalar, a []any or a yaml.MapSlice, for [Field.Value].
-func (f Field) export(v reflect.Value) any {
+func (f Field) export(v reflect.Value) any { return f.exportWith(v, Field.exportScalar) }
+
+// exportWith is like export, but converts scalars with the given function.
+func (f Field) exportWith(v reflect.Value, convert func(Field, reflect.Value) any) any {
 	out := yaml.MapSlice{}
 	switch v = reflect.Indirect(v); {
 	case !v.IsValid():
@@ -103,25 +106,25 @@ func (f Field) export(v reflect.Value) any {
 	case f.Kind == kindShards:
 		return v.Interface().(ShardSet).Value()
 	case f.isScalar():
-		return f.exportScalar(v)
+		return convert(f, v)
 	case f.Kind == kindList:
 		items := []any{}
 		for _, item := range v.Seq2() {
-			items = append(items, f.elem.export(item))
+			items = append(items, f.elem.exportWith(item, convert))
 		}
 		return items
 	case f.Kind == kindQueues:
 		for _, q := range v.Seq2() {
-			out = append(out, yaml.MapItem{Key: q.Interface().(Queue).Name, Value: f.elem.export(q)})
+			out = append(out, yaml.MapItem{Key: q.Interface().(Queue).Name, Value: f.elem.exportWith(q, convert)})
 		}
 	case f.Kind == kindMap:
 		for _, name := range sortedKeys(v) {
-			out = append(out, yaml.MapItem{Key: name.String(), Value: f.elem.export(v.MapIndex(name))})
+			out = append(out, yaml.MapItem{Key: name.String(), Value: f.elem.exportWith(v.MapIndex(name), convert)})
 		}
 	default:
 		for _, child := range f.fields {
 			if value := v.FieldByIndex(child.index); !value.IsZero() && child.secretFile(v) == "" {
-				out = insert(out, child.Key, child.export(value))
+				out = insert(out, child.Key, child.exportWith(value, convert))
 			}
 		}
 	}
@@ -192,7 +195,7 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 		if custom, ok := v.Addr().Interface().(textValue); ok {
 			return custom.UnmarshalText([]byte(text))
 		}
-		if err := CheckPath(text); err != nil && f.isPath() {
+		if err := CheckPath(text); err != nil && f.IsPath() {
 			return err
 		}
 		if f.rate && text != "" {
