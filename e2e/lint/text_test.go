@@ -28,6 +28,7 @@ var rawReaders = []string{
 	"cmd/cli/internal/demo/demo.go poll",
 	"cmd/cli/internal/demo/child.go lastLines",
 	"cmd/cli/internal/demo/setup.go demoPorts",
+	"cmd/cli/internal/setup/convert_source.go definitionKeys",
 	"node/addressbook.go read",
 	"node/admission.go openDir",
 	"node/declared_version.go open",
@@ -35,6 +36,9 @@ var rawReaders = []string{
 	"e2e/bench/report.go updateDocumentation",
 	"e2e/bench/report.go replaceSection",
 	"e2e/bench/spawn.go startBroker",
+
+	// This copies files unchanged.
+	"cmd/cli/internal/setup/convert_settings.go copyFiles",
 
 	// These read bytes: the cluster secret, a backup, Mosquitto's database and a message body.
 	"cluster/internal/identity/identity.go ReadSecret",

@@ -25,13 +25,16 @@ const (
 	caLifetime = 20 * 365 * 24 * time.Hour
 	// certificateBackdating tolerates clients whose clocks are behind.
 	certificateBackdating = time.Hour
+	// caNamePrefix starts the common name of a generated CA.
+	caNamePrefix = "LeaseMQ CA "
 )
 
 // The files that "broker init" writes and "broker cert renew" reads.
 const (
-	CAFile     = "ca.pem"
-	caKeyFile  = "ca-key.pem"
-	serverFile = "server.pem"
+	CAFile        = "ca.pem"
+	caKeyFile     = "ca-key.pem"
+	serverFile    = "server.pem"
+	serverKeyFile = "server-key.pem"
 )
 
 var hostNamePattern = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
@@ -93,7 +96,7 @@ func GenerateCA() (CertificateAuthority, KeyPair, error) {
 	}
 	start := time.Now().Add(-certificateBackdating)
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "LeaseMQ CA " + rand.Text()[:8]}, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject: pkix.Name{CommonName: caNamePrefix + rand.Text()[:8]}, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
 		NotBefore: start, NotAfter: start.Add(caLifetime), BasicConstraintsValid: true,
 	}
 	cert, err := CertificateAuthority{template, key}.sign(template, key.Public())

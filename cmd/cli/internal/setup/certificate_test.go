@@ -15,7 +15,7 @@ func TestWitnessCannotPoseAsABroker(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, _, err := generateSetup(dir, certificateHosts([]string{"mq.example.org"}, nodes), nodes, broker.Standard())
+	files, _, err := generateSetup(dir, certificateHosts([]string{"mq.example.org"}, nodes), nodes, nil, broker.Standard())
 	if err == nil {
 		err = CreateFiles(dir, files)
 	}

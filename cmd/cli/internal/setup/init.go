@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"net"
 	"os"
@@ -15,6 +16,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/internal/command"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/passwd"
 )
@@ -31,19 +34,39 @@ func NewInitCommand(std command.Streams, list []plugins.Plugin) *cobra.Command {
 			"./" + DefaultInitDir + ". Only the owner can read the files. " +
 			"If any of them already exists, nothing is changed.\n\n" +
 			"With --cluster, writes a directory for each of three nodes: the brokers a and b, and the witness c.\n" +
-			"Prints the commands that start them, and the ports to open.",
+			"Prints the commands that start them, and the ports to open.\n\n" +
+			"The CA and all credentials are new, unless --from names the directory of a standalone broker. The cluster\n" +
+			"then keeps that broker's CA, users, access keys, tokens and settings. That directory is not changed.",
 		Example: "  broker init /etc/leasemq --host mq.example.org\n" +
+			"  broker init --frontends sqs,mqtt\n" +
 			"  broker init --cluster\n" +
-			"  broker init --cluster --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --host mq.example.org",
+			"  broker init --cluster --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --host mq.example.org\n" +
+			"  broker init cluster --cluster --from leasemq --nodes 10.0.0.1,10.0.0.2,10.0.0.3",
 		Args: cobra.MaximumNArgs(1),
 	}
 	hosts := cmd.Flags().StringSlice("host", nil,
 		"additional DNS `NAME` or IP address for the certificate, such as a load balancer's")
+	frontends := cmd.Flags().StringSlice("frontends", nil,
+		"`PROTOCOLS` to serve, separated by commas (default: all)")
 	cluster := cmd.Flags().Bool("cluster", false, "configure a cluster of three nodes")
 	machines := cmd.Flags().StringSlice("nodes", nil,
 		"DNS names or IP addresses of the cluster's three `HOSTS`, separated by commas (default: this machine)")
 	noWitness := cmd.Flags().Bool("no-witness", false, "make the cluster's third node a broker")
-	cmd.RunE = command.Action(func(_ *cobra.Command, args []string) error {
+	from := cmd.Flags().String("from", "",
+		"`DIR` with the broker.yaml of a standalone broker, whose credentials and settings the cluster keeps")
+	caKey := cmd.Flags().String("ca-key", "",
+		"with --from, the `FILE` with the CA's private key (default: "+caKeyFile+" in that directory)")
+	cmd.RunE = command.Action(func(cmd *cobra.Command, args []string) error {
+		converts := cmd.Flags().Changed("from")
+		switch {
+		case converts && (!*cluster || *from == ""):
+			return command.Failf(command.ExitUsage, "--from requires --cluster and a directory")
+		case converts && len(*frontends) > 0:
+			return command.Failf(command.ExitUsage,
+				"--from keeps the broker's protocols; omit --frontends, and edit frontends in the new files instead")
+		case !converts && *caKey != "":
+			return command.Failf(command.ExitUsage, "--ca-key requires --from")
+		}
 		if err := checkHosts("--host", *hosts); err != nil {
 			return err
 		}
@@ -63,7 +86,14 @@ func NewInitCommand(std command.Streams, list []plugins.Plugin) *cobra.Command {
 		case len(*machines) > 0 || *noWitness:
 			return command.Failf(command.ExitUsage, "--nodes and --no-witness require --cluster")
 		}
-		files, instructions, err := generateSetup(dir, certificateHosts(*hosts, nodes), nodes, list)
+		if converts {
+			return convert(std.Out, convertOptions{From: *from, Dir: dir, CAKey: *caKey, Hosts: *hosts, Nodes: nodes}, list)
+		}
+		chosen, err := parseFrontends(*frontends, list)
+		if err != nil {
+			return err
+		}
+		files, instructions, err := generateSetup(dir, certificateHosts(*hosts, nodes), nodes, chosen, list)
 		if err != nil {
 			return err
 		}
@@ -91,15 +121,34 @@ type initProtocol struct {
 	PlainPorts     map[string]int // the listeners that are open by default, by key
 }
 
-// initProtocols returns the protocols that are compiled into this binary.
-func initProtocols(list []plugins.Plugin) []initProtocol {
+// parseFrontends checks the value of --frontends by the rules of the setting with that name.
+func parseFrontends(names []string, list []plugins.Plugin) ([]string, error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	c := configs.Default(pluginhost.Sections(list)...)
+	set, err := pluginhost.New(c, list, slog.Default())
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(c.Set("frontends", strings.Join(names, ",")), c.Check(set.Frontends())); err != nil {
+		return nil, command.Fail(command.ExitUsage, err)
+	}
+	return c.Frontends, nil
+}
+
+// initProtocols returns the protocols that are compiled into this binary and, if frontends is not empty, listed in it.
+func initProtocols(list []plugins.Plugin, frontends []string) []initProtocol {
 	return slices.DeleteFunc([]initProtocol{
 		{"sqs", "SQS", 9334, map[string]int{"listen": 9324}},
 		{"stomp", "STOMP", 61614, map[string]int{"listen": 61613, "ws_listen": 15674}},
 		{"mqtt", "MQTT", 8883, map[string]int{"listen": 1883, "ws_listen": 8083}},
 		{"openwire", "OpenWire", 61617, nil},
 		{"amqp", "AMQP", 5671, nil},
-	}, func(p initProtocol) bool { return !hasPlugin(list, p.Section) })
+	}, func(p initProtocol) bool {
+		omitted := len(frontends) > 0 && !slices.Contains(frontends, p.Section)
+		return omitted || !hasPlugin(list, p.Section)
+	})
 }
 
 func hasPlugin(list []plugins.Plugin, name string) bool {
@@ -111,6 +160,7 @@ type initValues struct {
 	Dir              string
 	Nodes            []initNode
 	ClusterName      string
+	Frontends        []string // empty for all
 	Protocols        []initProtocol
 	CertificateHosts string
 	HostNames        []string // those by which other machines may know the broker
@@ -118,10 +168,14 @@ type initValues struct {
 	AdminPassword, AdminToken, AppPassword, SQSSecret string
 }
 
+func (v initValues) servesSQS() bool {
+	return slices.ContainsFunc(v.Protocols, func(p initProtocol) bool { return p.Section == "sqs" })
+}
+
 // generateSetup returns the files that "broker init" writes, as a map from relative paths to contents. It also returns
 // the instructions to print for the user. Without nodes, it configures a standalone broker.
 func generateSetup(
-	dir string, hosts []string, nodes []initNode, list []plugins.Plugin,
+	dir string, hosts []string, nodes []initNode, frontends []string, list []plugins.Plugin,
 ) (files map[string]string, instructions string, err error) {
 	if !hasPlugin(list, passwd.New().Name()) {
 		return nil, "", errors.New("this binary was built without the passwd plugin, " +
@@ -146,15 +200,12 @@ func generateSetup(
 		users += line + "\n"
 	}
 	values := initValues{
-		Dir: dir, Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
-		ClusterName:   "leasemq-" + strings.ToLower(rand.Text()[:8]),
-		AdminToken:    rand.Text(),
-		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
-	}
-	for _, host := range hosts {
-		if host != "localhost" && !strings.ContainsAny(host, ":*") && !net.ParseIP(host).IsLoopback() {
-			values.HostNames = append(values.HostNames, host)
-		}
+		Dir: dir, Nodes: nodes, Frontends: frontends, Protocols: initProtocols(list, frontends),
+		CertificateHosts: strings.Join(hosts, ", "),
+		ClusterName:      newClusterName(),
+		HostNames:        remoteNames(hosts),
+		AdminToken:       rand.Text(),
+		AdminPassword:    passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
 	}
 
 	if len(nodes) == 0 {
@@ -167,7 +218,7 @@ func generateSetup(
 		CAFile: root.Cert, caKeyFile: root.Key, serverFile: brokers.Cert,
 		"admin.env": values.adminEnv(nodes[0]), "app.env": values.appEnv(),
 	}
-	clusterSecret := rand.Text() + rand.Text()
+	clusterSecret := newClusterSecret()
 	for _, n := range nodes {
 		add := func(name, text string) { files[filepath.Join(n.Name, name)] = text }
 		add("broker.yaml", values.config(n))
@@ -184,13 +235,15 @@ func generateSetup(
 		}
 		add(CAFile, root.Cert)
 		add(serverFile, server.Cert)
-		add("server-key.pem", server.Key)
+		add(serverKeyFile, server.Key)
 		if n.Witness {
 			continue
 		}
 		add("users", users)
 		add("acl", initACL(n))
-		add("sqs-secret", values.SQSSecret+"\n")
+		if values.servesSQS() {
+			add("sqs-secret", values.SQSSecret+"\n")
+		}
 		if n.clustered() {
 			add("admin.env", values.nodeAdminEnv(n))
 		}
@@ -198,12 +251,27 @@ func generateSetup(
 	return files, instructions, nil
 }
 
+// remoteNames returns the hosts by which other machines may know a broker, for allowed_hosts.
+func remoteNames(hosts []string) []string {
+	return slices.DeleteFunc(slices.Clone(hosts), func(host string) bool {
+		return host == "localhost" || strings.ContainsAny(host, ":*") || net.ParseIP(host).IsLoopback()
+	})
+}
+
 // CreateFiles writes new files that only the owner can read. On failure, it removes the new files.
-func CreateFiles(dir string, files map[string]string) (err error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
+func CreateFiles(dir string, files map[string]string) error {
+	return createAndCheck(dir, files, func() error { return nil })
+}
+
+// createAndCheck is like CreateFiles, but also removes the new files if check then fails.
+func createAndCheck(dir string, files map[string]string, check func() error) (err error) {
 	var created []string
+	for path := dir; path != filepath.Dir(path); path = filepath.Dir(path) {
+		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		created = slices.Insert(created, 0, path)
+	}
 	defer func() {
 		if err != nil {
 			for _, path := range slices.Backward(created) {
@@ -211,6 +279,9 @@ func CreateFiles(dir string, files map[string]string) (err error) {
 			}
 		}
 	}()
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		path := filepath.Join(dir, name)
 		// If Mkdir fails, either the directory exists or OpenFile reports the problem.
@@ -230,5 +301,5 @@ func CreateFiles(dir string, files map[string]string) (err error) {
 			return err
 		}
 	}
-	return nil
+	return check()
 }

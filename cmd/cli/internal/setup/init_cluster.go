@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"crypto/rand"
 	"net"
 	"strconv"
 	"strings"
@@ -51,6 +52,10 @@ func planCluster(hosts []string, witness bool) ([]initNode, error) {
 	}
 	return nodes, nil
 }
+
+func newClusterName() string { return "leasemq-" + strings.ToLower(rand.Text()[:8]) }
+
+func newClusterSecret() string { return rand.Text() + rand.Text() }
 
 func (n initNode) clustered() bool { return n.Name != "" }
 

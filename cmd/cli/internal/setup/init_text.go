@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -30,6 +31,9 @@ func (v initValues) config(n initNode) string {
 	t.linef("# $CONFIG_DIR stands for the directory of this file.")
 	t.linef("# Other machines connect over TLS. The plain listeners stay on this address.")
 	t.linef("listen: 127.0.0.1")
+	if len(v.Frontends) > 0 && !n.Witness {
+		t.linef("frontends: [%s]", strings.Join(v.Frontends, ", "))
+	}
 	t.linef("storage:")
 	t.linef("  dir: $CONFIG_DIR/data")
 	if n.clustered() {
@@ -170,13 +174,24 @@ func (v initValues) adminEnv(n initNode) string {
 	v.writeAdminLogin(&t, n)
 	t.linef("export BROKER_ADMIN_CA=%s", v.path(CAFile))
 	if n.clustered() {
-		t.linef("# Any broker of the cluster can be used.")
-		t.linef("export BROKER_ADMIN='https://%s'", n.Address(9335))
+		var urls []string
+		for _, member := range v.Nodes {
+			if !member.Witness {
+				urls = append(urls, "https://"+member.Address(9335))
+			}
+		}
+		t.adminURLs(urls)
 	} else {
 		t.linef(`# The configuration, for commands that work on local files, such as "broker config check".`)
 		t.linef("export BROKER_CONFIG=%s", v.path("broker.yaml"))
 	}
 	return t.String()
+}
+
+// adminURLs writes the variable that lists a cluster's brokers.
+func (t *initText) adminURLs(urls []string) {
+	t.linef("# The brokers of the cluster. Commands use the first one that responds.")
+	t.linef("export BROKER_ADMIN='%s'", strings.Join(urls, ","))
 }
 
 // nodeAdminEnv contains no paths, so that a node's directory can be moved.
@@ -190,13 +205,24 @@ func (v initValues) nodeAdminEnv(n initNode) string {
 
 func (v initValues) appEnv() string {
 	var t initText
-	t.linef("# The login for STOMP, MQTT, OpenWire and AMQP clients.")
-	t.linef("export APP_USER=app")
-	t.linef("export APP_PASSWORD=%s", v.AppPassword)
-	t.linef("# The access key for SQS clients.")
-	t.linef("export AWS_ACCESS_KEY_ID=app")
-	t.linef("export AWS_SECRET_ACCESS_KEY=%s", v.SQSSecret)
-	t.linef("export AWS_DEFAULT_REGION=us-east-1")
+	var titles []string
+	for _, p := range v.Protocols {
+		if p.Section != "sqs" {
+			titles = append(titles, p.Title)
+		}
+	}
+	// A frontend from a plugin probably takes passwords too.
+	if len(titles) > 0 || len(v.Frontends) > len(v.Protocols) {
+		t.linef("# The login for clients (%s).", cmp.Or(strings.Join(titles, ", "), "except SQS"))
+		t.linef("export APP_USER=app")
+		t.linef("export APP_PASSWORD=%s", v.AppPassword)
+	}
+	if v.servesSQS() {
+		t.linef("# The access key for SQS clients.")
+		t.linef("export AWS_ACCESS_KEY_ID=app")
+		t.linef("export AWS_SECRET_ACCESS_KEY=%s", v.SQSSecret)
+		t.linef("export AWS_DEFAULT_REGION=us-east-1")
+	}
 	return t.String()
 }
 
@@ -217,7 +243,23 @@ func (v initValues) clusterInstructions() string {
 	var t initText
 	first := v.Nodes[0]
 	t.linef("Created a directory for each node in %s, with new credentials.", v.path())
-	if first.Local() {
+	t.linef("The CA is new too, so the clients of an existing broker cannot connect. To keep them, use --from instead.")
+	v.writeStartInstructions(&t)
+	t.linef("\nClients connect to any broker. Open these TLS ports to them:")
+	for _, n := range v.Nodes {
+		t.linef("- %s at %s: %s", n.Name, n.Host, v.tlsPorts(n))
+	}
+	t.linef("\nOnce all three nodes run, manage the cluster from here, or at https://%s/console/:\n", first.Address(9335))
+	t.linef("  . %s", v.path("admin.env"))
+	t.linef("  broker cluster status")
+	t.linef("")
+	v.writeCertificateInstructions(&t)
+	return t.String()
+}
+
+// writeStartInstructions explains how to start the nodes of a cluster.
+func (v initValues) writeStartInstructions(t *initText) {
+	if v.Nodes[0].Local() {
 		t.linef("All nodes run on this machine; for three machines, use --nodes. Start each in its own terminal:\n")
 		for _, n := range v.Nodes {
 			t.command("broker", "serve", "--config", filepath.Join(v.Dir, n.Name, "broker.yaml"))
@@ -235,16 +277,6 @@ func (v initValues) clusterInstructions() string {
 			t.linef("- %s at %s: TCP %s, %s and %s; UDP %s", n.Name, n.Host, n.Port(6222), gossip, n.Port(7947), gossip)
 		}
 	}
-	t.linef("\nClients connect to any broker. Open these TLS ports to them:")
-	for _, n := range v.Nodes {
-		t.linef("- %s at %s: %s", n.Name, n.Host, v.tlsPorts(n))
-	}
-	t.linef("\nOnce all three nodes run, manage the cluster from here, or at https://%s/console/:\n", first.Address(9335))
-	t.linef("  . %s", v.path("admin.env"))
-	t.linef("  broker cluster status")
-	t.linef("\nWhile %s is down, add --admin https://%s to such commands.", first.Name, v.Nodes[1].Address(9335))
-	v.writeCertificateInstructions(&t)
-	return t.String()
 }
 
 // tlsPorts lists the ports that a node opens to clients.
