@@ -38,7 +38,7 @@ var rawReaders = []string{
 	"e2e/bench/spawn.go startBroker",
 
 	// This copies files unchanged.
-	"cmd/cli/internal/setup/convert_settings.go copyFiles",
+	"cmd/cli/internal/setup/convert_settings.go readForCopy",
 
 	// These read bytes: the cluster secret, a backup, Mosquitto's database and a message body.
 	"cluster/internal/identity/identity.go ReadSecret",

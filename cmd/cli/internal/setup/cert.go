@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/command"
 	"github.com/leasemq/broker/internal/atomicfile"
+	"github.com/leasemq/broker/internal/certchain"
 	"github.com/leasemq/broker/internal/textfile"
 )
 
@@ -60,7 +61,7 @@ func newCertRenewCommand(std command.Streams) *cobra.Command {
 		}
 		for _, path := range slices.Sorted(maps.Keys(renewed)) {
 			err := atomicfile.Edit(cmd.Context(), path, func([]byte) ([]byte, error) {
-				return []byte(encodeCertificate(renewed[path])), nil
+				return replaceLeaf(path, renewed[path])
 			})
 			if err != nil {
 				return fmt.Errorf("replace %s: %w", path, err)
@@ -120,6 +121,17 @@ func renewCertificates(dir, caKeyPath string, extraHosts []string) (map[string]*
 	return renewed, nil
 }
 
+// replaceLeaf returns a certificate file with a new first certificate. The intermediate CAs after it stay, because clients
+// may know only the root.
+func replaceLeaf(path string, leaf *x509.Certificate) ([]byte, error) {
+	chain, err := certchain.ReadBlocks(path, "CERTIFICATE")
+	if err != nil {
+		return nil, err
+	}
+	intermediates := chain[min(1, len(chain)):]
+	return []byte(encodeCertificate(leaf) + encodeChain(intermediates)), nil
+}
+
 func readCertificate(path string) (*x509.Certificate, error) {
 	text, err := textfile.ReadPEM(path)
 	if err != nil {
@@ -136,10 +148,14 @@ func readCertificate(path string) (*x509.Certificate, error) {
 	return cert, nil
 }
 
+// hostsOf returns the names and addresses for which clients accept a certificate.
 func hostsOf(cert *x509.Certificate) []string {
 	hosts := slices.Clone(cert.DNSNames)
+	if len(hosts) == 0 { // OpenSSL and Java then check the common name
+		hosts = appendHosts(hosts, cert.Subject.CommonName)
+	}
 	for _, ip := range cert.IPAddresses {
-		hosts = append(hosts, ip.String())
+		hosts = appendHosts(hosts, ip.String())
 	}
 	return hosts
 }

@@ -102,18 +102,27 @@ func (c *conversion) copyFiles(config *configs.Config, n initNode, files map[str
 			c.notef("%s names the directory %s, which was not copied. Each broker needs it.", key, path)
 			return path
 		}
-		text, readErr := os.ReadFile(path)
+		text, readErr := readForCopy(key, path)
 		if readErr != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w; run this command as a user who can read it", key, readErr))
 			return value
 		}
-		if copies[path] == "" || copies[path] == CAFile && files[CAFile] != string(text) {
+		if copies[path] == "" || copies[path] == CAFile && files[CAFile] != text {
 			copies[path] = freeName(path, files)
-			files[copies[path]] = string(text)
+			files[copies[path]] = text
 		}
 		return configDirPrefix + copies[path]
 	})
 	return err
+}
+
+// readForCopy returns what a node gets of the file that a setting names.
+func readForCopy(key, path string) (string, error) {
+	if strings.HasSuffix(key, "ca_file") {
+		return readCertificatesOnly(path)
+	}
+	text, err := os.ReadFile(path)
+	return string(text), err
 }
 
 // freeName returns a name for the copy of a file that no other file of the node has, whatever its case.

@@ -136,19 +136,34 @@ func (s *standalone) optionalText(name string) (string, error) {
 
 // dataDir returns the broker's data directory, or "" if it is not known.
 func (s *standalone) dataDir() string {
-	dir, err := s.locate("storage.dir", s.config.Storage.Dir)
-	if err == nil {
-		_, err = os.Stat(dir)
+	if s.config.Storage.InMemory {
+		return ""
 	}
-	switch {
-	case s.config.Storage.InMemory:
-		return ""
-	case s.dir == packageConfigDir && err != nil:
-		return packageDataDir
-	case err != nil:
-		return ""
+	dir, err := s.find("storage.dir", s.config.Storage.Dir)
+	if err != nil {
+		dir = ""
+	}
+	if s.dir == packageConfigDir {
+		return chooseDataDir(dir, packageDataDir)
 	}
 	return dir
+}
+
+// chooseDataDir returns either the configured directory, which may be "", or the one that the systemd unit uses instead.
+// If both have files, it returns "", because restoring the wrong one would lose the messages.
+func chooseDataDir(configured, service string) string {
+	switch {
+	case configured == service, !mayHaveFiles(configured):
+		return service
+	case !mayHaveFiles(service):
+		return configured
+	}
+	return ""
+}
+
+func mayHaveFiles(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	return len(entries) > 0 || errors.Is(err, fs.ErrPermission)
 }
 
 // definitionKeys returns, by name, the files in the data directory that decrypt the stored access keys.

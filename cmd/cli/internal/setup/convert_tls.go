@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/internal/certchain"
 	"github.com/leasemq/broker/internal/textfile"
 )
 
@@ -58,11 +59,9 @@ func convertCertificates(s *standalone, o convertOptions) (c clusterCertificates
 	if caPath == "" {
 		return c, checkCoverage(old.Leaf, certPath, o)
 	}
-	text, err := textfile.ReadPEM(caPath)
-	if err != nil {
+	if c.ca, err = readCertificatesOnly(caPath); err != nil {
 		return c, err
 	}
-	c.ca = string(text)
 
 	caKeyPath := cmp.Or(o.CAKey, filepath.Join(filepath.Dir(caPath), caKeyFile))
 	pair, err := textfile.ReadKeyPair(caPath, caKeyPath)
@@ -74,7 +73,9 @@ func convertCertificates(s *standalone, o convertOptions) (c clusterCertificates
 		return c, nil
 	}
 	if err != nil {
-		return c, fmt.Errorf("the nodes' certificates need the private key of %s; pass it with --ca-key FILE: %w", caPath, err)
+		return c, fmt.Errorf("cannot sign the nodes' certificates with %s: %w\n"+
+			"they need the private key of %s; pass it with --ca-key FILE, or, if you do not have it, "+
+			"replace %s and its key with a certificate for all brokers from another CA", caKeyPath, err, caPath, certPath)
 	}
 	if o.CAKey == "" {
 		key, err := textfile.ReadPEM(caKeyPath)
@@ -138,6 +139,12 @@ func checkCoverage(cert *x509.Certificate, path string, o convertOptions) error 
 	return fmt.Errorf("%s is not valid for %s, and this command cannot sign for its CA (%s); "+
 		"replace it with a certificate for %s, or use names in --nodes that it covers", path, strings.Join(missing, ", "),
 		cert.Issuer.CommonName, strings.Join(append(hostsOf(cert), missing...), ", "))
+}
+
+// readCertificatesOnly returns the certificates in a PEM file. It leaves out the CA's key, which such a file can hold too.
+func readCertificatesOnly(path string) (string, error) {
+	blocks, err := certchain.ReadBlocks(path, "CERTIFICATE")
+	return encodeChain(blocks), err
 }
 
 func encodeChain(chain [][]byte) (text string) {
