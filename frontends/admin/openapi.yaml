@@ -2232,6 +2232,11 @@ components:
         replace:
           description: Change the secret if the key exists.
           type: boolean
+        rules:
+          description: Lines of an ACL file, which are added to the rules of the key's user.
+          items:
+            type: string
+          type: array
         secret:
           description: Generated if omitted.
           type: string

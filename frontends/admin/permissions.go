@@ -22,6 +22,22 @@ func permissionOp(p adminapi.Permission) definitions.Op {
 		definitions.Permission{Rules: p.Rules, Members: p.Members})
 }
 
+// addRulesOp returns the Op that adds rules to a permission. It fails if another request changes the permission first.
+func (d definitionsAPI) addRulesOp(name string, rules []string) definitions.Op {
+	stored, exists := d.store.Get(definitions.KindPermission, name)
+	p := apiPermission(stored)
+	p.Name = name
+	for _, rule := range rules {
+		if !slices.Contains(p.Rules, rule) {
+			p.Rules = append(p.Rules, rule)
+		}
+	}
+	op := permissionOp(p)
+	op.Create = !exists
+	op.IfVersion = stored.Version
+	return op
+}
+
 func (d definitionsAPI) listPermissions(_ *backend, r *http.Request) (adminapi.PermissionList, error) {
 	permissions, next, count, err := listDefinitions(d, r, apiPermission, definitions.KindPermission)
 	return adminapi.PermissionList{Permissions: permissions, Next: next, Count: count}, err

@@ -364,9 +364,30 @@ func (d definitionsAPI) createAccessKey(
 	if keepsUser {
 		op.IfVersion = old.Version // do not undo a concurrent move to another user
 	}
-	out, err := d.changeEntry(a, r, op)
+	cond, err := parseCondition(r, string(op.Kind), op.Name)
+	if err != nil {
+		return adminapi.Applied{}, err
+	}
+	ops := []definitions.Op{cond.apply(op)}
+	user := cmp.Or(req.User, req.ID)
+	if len(req.Rules) > 0 {
+		if user == "*" {
+			return adminapi.Applied{}, fmt.Errorf("%w: the name * stands for all users", definitions.ErrInvalid)
+		}
+		if err := d.checkNewRules(r.Context(), a, "user:"+user, req.Rules); err != nil {
+			return adminapi.Applied{}, err
+		}
+		// The user's other keys and password may depend on the present rules, so those stay.
+		ops = append(ops, d.addRulesOp("user:"+user, req.Rules))
+	}
+	hadRules := d.has(definitions.KindPermission, "user:"+user)
+	out, err := d.change(a, r, ops...)
 	out.Secret = generated
-	d.warnOfNoAccess(&out, cmp.Or(req.User, req.ID))
+	if hadRules && len(req.Rules) > 0 {
+		out.Warnings = append(out.Warnings, "user "+user+" already had rules; "+
+			"the old and the new ones apply to all keys of that user, and 'broker acl ls' lists them")
+	}
+	d.warnOfNoAccess(&out, user)
 	return out, err
 }
 

@@ -433,6 +433,8 @@ type NewAccessKey struct {
 	User    string `json:"user,omitzero"`
 	Secret  string `json:"secret,omitzero"`  // generated if omitted
 	Replace bool   `json:"replace,omitzero"` // change the secret if the key exists
+	// Lines of an ACL file, which are added to the rules of the key's user.
+	Rules []string `json:"rules,omitempty"`
 }
 
 // Permission is one section of the ACL.

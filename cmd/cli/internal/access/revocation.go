@@ -17,7 +17,8 @@ var revokingOperations = []string{
 // requestRevokes reports whether a request can take access away.
 func requestRevokes(operation string, body any) bool {
 	key, _ := body.(adminapi.NewAccessKey)
-	return key.Replace || slices.Contains(revokingOperations, operation)
+	addsRules := len(key.Rules) > 0 // which can be deny rules
+	return key.Replace || addsRules || slices.Contains(revokingOperations, operation)
 }
 
 // changesRevoke reports whether the changes of an import or of applied files can take access away. An empty list can,

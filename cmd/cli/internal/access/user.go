@@ -226,6 +226,9 @@ func newAccessKeyCommand(std command.Streams, c *command.Client) *cobra.Command 
 	add.Flags().StringVar(&key.User, "user", "",
 		"`NAME` of the key's user (default: that of the replaced key, or the ID)")
 	add.Flags().BoolVar(&key.Replace, "replace", false, "change the secret if the key exists")
+	add.Flags().StringArrayVar(&key.Rules, "rule", nil,
+		"ACL `RULE` to add for the key's user, such as 'queue read orders'; repeatable")
+	add.MarkFlagsMutuallyExclusive("replace", "rule")
 	command.AddDiscardFlag(add)
 	add.RunE = command.Action(func(cmd *cobra.Command, args []string) (err error) {
 		key.ID = args[0]
