@@ -2,9 +2,12 @@ package harness
 
 import (
 	"encoding/json"
+	"encoding/pem"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 )
@@ -23,8 +26,27 @@ type SNSEndpoint struct {
 
 // StartSNSEndpoint starts an endpoint. If respond is not nil, it responds to the notifications.
 func StartSNSEndpoint(t *testing.T, respond http.HandlerFunc) *SNSEndpoint {
+	e, _ := startSNSEndpoint(t, httptest.NewServer, respond)
+	return e
+}
+
+// StartHTTPSEndpoint is like StartSNSEndpoint, but uses TLS. It also returns the value for sns.ca_file.
+func StartHTTPSEndpoint(t *testing.T, respond http.HandlerFunc) (e *SNSEndpoint, caFile string) {
+	t.Helper()
+	e, server := startSNSEndpoint(t, httptest.NewTLSServer, respond)
+	caFile = filepath.Join(t.TempDir(), "endpoint-ca.pem")
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	if err := os.WriteFile(caFile, certificate, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return e, caFile
+}
+
+func startSNSEndpoint(
+	t *testing.T, start func(http.Handler) *httptest.Server, respond http.HandlerFunc,
+) (*SNSEndpoint, *httptest.Server) {
 	e := &SNSEndpoint{Received: make(chan SNSMessage, 1000)}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := start(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var m SNSMessage
 		body, _ := io.ReadAll(r.Body)
 		_ = json.Unmarshal(body, &m) // a raw message leaves m empty
@@ -38,7 +60,7 @@ func StartSNSEndpoint(t *testing.T, respond http.HandlerFunc) *SNSEndpoint {
 	}))
 	t.Cleanup(server.Close)
 	e.URL = server.URL
-	return e
+	return e, server
 }
 
 // Next returns the next message of the given type, and skips the others.
