@@ -20,6 +20,7 @@ type Listener struct {
 	Identity                 string         `yaml:"identity" oneof:"password|certificate|name" doc:"How clients log in. With 'password', the default, a client certificate only admits the connection. With 'certificate', its first common name is the user, and only a client without a certificate uses its password or access key. 'name' is like 'password', but while the broker checks no passwords, any client can be the user that it names, as on Mosquitto. Required if the listener has a client CA and would admit clients without a login. Not available for admin listeners."`
 	IPVersion                string         `yaml:"ip_version" oneof:"4|6" doc:"Accept only clients with this IP version. By default, a listener on 0.0.0.0 or :: accepts both."`
 	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" zero:"unlimited" doc:"Overrides the top-level max_connections_per_address."`
+	MinTLSVersion            string         `yaml:"min_tls_version" oneof:"1.2|1.3" doc:"Oldest TLS version that clients may use. Defaults to 1.2."`
 	TrustedProxies           []netip.Prefix `yaml:"trusted_proxies" doc:"Networks of load balancers, such as 10.0.0.0/24 or 10.0.0.7/32. Connections from them must start with a PROXY protocol header (version 1 or 2), which supplies the client's address."`
 }
 
@@ -63,6 +64,11 @@ func (c Config) CertificateLogin(listener string) bool {
 	return c.Listeners[listener].Identity == "certificate"
 }
 
+// RequiresTLS13 reports whether the named listener refuses clients that support only TLS 1.2.
+func (c Config) RequiresTLS13(listener string) bool {
+	return c.Listeners[listener].MinTLSVersion == "1.3"
+}
+
 // AddressLimit returns how many connections one address may have on the named listener. 0 means no limit.
 func (c Config) AddressLimit(listener string) int {
 	return *cmp.Or(c.Listeners[listener].MaxConnectionsPerAddress, &c.MaxConnectionsPerAddress)
@@ -100,6 +106,8 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 			k.fail(key, "unknown listener; the names are %v%s", known, didYouMean(name, known))
 		case !isTLS && (wantsCert || certLogin || s.ClientCAFile != "" || s.ClientCRLFile != ""):
 			k.fail(key, "client certificates need a TLS listener, and %s does not use TLS", name)
+		case !isTLS && s.MinTLSVersion != "":
+			k.fail(key+".min_tls_version", "has no effect, because %s does not use TLS; set it for %[1]s_tls", name)
 		case wantsCert && l.Config.ClientAuth(name).CAFile == "":
 			k.fail(key+".client_cert", "requires %s.client_ca_file or tls.client_ca_file", key)
 		case s.ClientCert == "none" && s.ClientCAFile != "":

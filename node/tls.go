@@ -41,12 +41,13 @@ type serverConfig struct {
 // listenerCertificates holds the certificates of all TLS listeners. Listeners share an entry if they have the same
 // settings for client certificates.
 type listenerCertificates struct {
-	clientAuth func(listener string) configs.ClientAuth
-	loaded     map[configs.ClientAuth]*certificates
+	clientAuth    func(listener string) configs.ClientAuth
+	requiresTLS13 func(listener string) bool
+	loaded        map[configs.ClientAuth]*certificates
 }
 
 func openListenerCertificates(c configs.Config) (_ *listenerCertificates, err error) {
-	lc := &listenerCertificates{c.ClientAuth, map[configs.ClientAuth]*certificates{}}
+	lc := &listenerCertificates{c.ClientAuth, c.RequiresTLS13, map[configs.ClientAuth]*certificates{}}
 	// Load the certificates for each listener that has its own settings. The extra name "" stands for all other
 	// listeners: c.ClientAuth("") returns the default settings, which those listeners share.
 	for _, name := range append(slices.Sorted(maps.Keys(c.Listeners)), "") {
@@ -66,11 +67,16 @@ func openListenerCertificates(c configs.Config) (_ *listenerCertificates, err er
 // one listener and resume the session on a listener that does not trust the client's certificate.
 func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time) (*tls.Config, *frontends.Revocations) {
 	cs := lc.loaded[lc.clientAuth(l.Name)]
+	var minVersion uint16 = tls.VersionTLS12
+	if lc.requiresTLS13(l.Name) {
+		minVersion = tls.VersionTLS13
+	}
 	return &tls.Config{
-		MinVersion: tls.VersionTLS12,
+		MinVersion: minVersion,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			current := cs.config.Load()
 			config := current.Clone()
+			config.MinVersion = minVersion
 			config.Time = now
 			config.SessionTicketsDisabled = l.NoTLSResumption
 			// Unlike VerifyPeerCertificate, this also runs for a resumed session.
@@ -160,7 +166,7 @@ func (cs *certificates) reload() error {
 	if err != nil {
 		return fmt.Errorf("certificate %s with key %s: %w", cs.files.CertFile, cs.files.KeyFile, err)
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
+	config := &tls.Config{Certificates: []tls.Certificate{pair}}
 	var cas []*x509.Certificate
 	if name := cs.files.ClientCAFile; name != "" {
 		if cas, err = certchain.Read(name); err != nil {

@@ -157,6 +157,43 @@ func TestOnlySTOMPListenersSendNoSessionTickets(t *testing.T) {
 	}
 }
 
+func TestAListenerCanRequireTLS13(t *testing.T) {
+	a := newAuthority(t, "ours")
+	n := run(t, broker.WithFrontends("sqs", "mqtt"), withListeners(tlsFiles(t, a, 7), "127.0.0.1"),
+		broker.Set("mqtt.tls_listen", "127.0.0.1:0"),
+		broker.Set("listeners", `{mqtt_tls: {min_tls_version: 1.3}, admin_tls: {min_tls_version: "1.3"}}`))
+	connects := func(listener string, newest uint16) bool {
+		config := a.client().Transport.(*http.Transport).TLSClientConfig.Clone()
+		config.MaxVersion = newest
+		c, err := tls.Dial("tcp", n.Addr(listener), config)
+		if err == nil {
+			_ = c.Close()
+		}
+		return err == nil
+	}
+	check := func() {
+		t.Helper()
+		for listener, want := range map[string]bool{"mqtt_tls": false, "admin_tls": false, "sqs_tls": true} {
+			if got := connects(listener, tls.VersionTLS12); got != want {
+				t.Errorf("%s: accepts TLS 1.2 = %v, want %v", listener, got, want)
+			}
+			if !connects(listener, tls.VersionTLS13) {
+				t.Errorf("%s refuses TLS 1.3", listener)
+			}
+			if connects(listener, tls.VersionTLS11) {
+				t.Errorf("%s accepts TLS 1.1", listener)
+			}
+		}
+	}
+	check()
+	if err := n.Reload(n.Config()); err != nil { // reads the certificates again
+		t.Fatal(err)
+	}
+	check()
+	wantError(t, startError(t, broker.Set("listeners", "{sqs: {min_tls_version: 1.3}}")), "set it for sqs_tls")
+	wantError(t, startError(t, broker.Set("listeners", "{sqs_tls: {min_tls_version: 1.1}}")), "1.3")
+}
+
 func TestTLSListeners(t *testing.T) {
 	a := newAuthority(t, "ours")
 	files := tlsFiles(t, a, 7)

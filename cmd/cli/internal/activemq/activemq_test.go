@@ -79,7 +79,6 @@ func TestUnsafeInputFails(t *testing.T) {
 		{uri("ssl://0.0.0.0:1?transport.needClientAuth=true"), "--client-ca"},
 		{uri("ssl://0.0.0.0:1?needClientAuth=true") + `<sslContext><sslContext crlPath="a.crl"/></sslContext>`, "listeners.openwire_tls.client_crl_file"},
 		{uri("ssl://0.0.0.0:1?needClientAuth=false&amp;needClientAuth=true"), "may restrict access"},
-		{uri("ssl://0.0.0.0:1?transport.enabledProtocols=TLSv1.3"), "TLS 1.2"},
 		{uri("ssl://0.0.0.0:1") + plugins(`<jaasDualAuthenticationPlugin/>`), "logins by certificate"},
 		{`<property-placeholder location="gone"/>` + password("${key:default}"), "may be set in gone"},
 		{password("${key}"), "--property key=VALUE"},
@@ -89,6 +88,24 @@ func TestUnsafeInputFails(t *testing.T) {
 		_, err := convert(t, Options{Environ: []string{"loop=${loop}"}}, "activemq.xml", "<broker>\n"+c.body+"</broker>")
 		if got := fmt.Sprint(err); !strings.Contains(got, c.want) || !strings.HasPrefix(got, "activemq.xml:2: ") || strings.Contains(got, "hunter2") {
 			t.Errorf("%s\ngot %s, want an error in line 2 with %q", c.body, got, c.want)
+		}
+	}
+}
+
+func TestAConnectorWithoutTLS12RequiresTLS13(t *testing.T) {
+	for options, want := range map[string]bool{
+		"transport.enabledProtocols=TLSv1.3":         true,
+		"enabledProtocols=TLSv1.1,TLSv1.3":           true,
+		"transport.enabledProtocols=TLSv1.2,TLSv1.3": false,
+		"maximumConnections=5":                       false,
+	} {
+		r, err := convert(t, Options{}, "activemq.xml",
+			`<broker><transportConnectors><transportConnector uri="ssl://0.0.0.0:1?`+options+`"/></transportConnectors></broker>`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(r.Files["broker.yaml"], `min_tls_version: "1.3"`); got != want {
+			t.Errorf("%s: requires TLS 1.3 = %v, want %v:\n%s", options, got, want, r.Files["broker.yaml"])
 		}
 	}
 }

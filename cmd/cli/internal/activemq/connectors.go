@@ -157,8 +157,11 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	k.note(notes.Changed, "%s: it has a new certificate for localhost; replace %s and %s with those from your key store",
 		k.label(), CertificateFile, KeyFile)
 	switch versions := splitList(k.options.get("enabledProtocols", "")); {
-	case slices.Equal(versions, []string{"TLSv1.3"}):
-		k.options.fail("enabledProtocols: LeaseMQ cannot refuse TLS 1.2; remove the option to accept that")
+	case slices.Contains(versions, "TLSv1.3") && !slices.Contains(versions, "TLSv1.2"):
+		c.set(k.setting("min_tls_version"), "1.3")
+		if len(versions) > 1 {
+			k.options.note(notes.Changed, "enabledProtocols: the listener accepts only TLS 1.3")
+		}
 	case len(versions) > 0:
 		k.options.note(notes.Changed, "enabledProtocols: the listener accepts TLS 1.2 and 1.3")
 	}

@@ -118,7 +118,7 @@ func (c *converter) refuseStraySettings() {
 	const problem = "Mosquitto's versions disagree about a listener's setting before any listener; " +
 		"move it below its listener line, in the same file"
 	for _, d := range c.setup.unnamed.settings {
-		if d.is("false", "-1", "mqtt") {
+		if d.is("false", "-1", "mqtt") || d.is(olderTLSVersions...) {
 			c.note(d, notes.NotNeeded, "it is the default")
 		} else {
 			c.refuse(d, problem)
@@ -145,7 +145,7 @@ func (c *converter) readListener(l *listener) {
 	l.tls = cert.present()
 	l.clientCertificate = c.boolean(l.get("require_certificate"), false) && l.tls
 	l.certificateLogin = c.boolean(l.get("use_identity_as_username"), false) && l.tls
-	for _, d := range l.all("cafile", "capath", "require_certificate", "use_identity_as_username") {
+	for _, d := range l.all("cafile", "capath", "require_certificate", "use_identity_as_username", "tls_version") {
 		if !l.tls && !d.is("false") {
 			c.note(d, notes.NotNeeded, "Mosquitto also ignores it on a listener without certfile and keyfile")
 		}
@@ -175,6 +175,7 @@ func (c *converter) openListener(l *listener) {
 	} else if d := l.get("crlfile"); d.present() {
 		c.note(d, notes.NotNeeded, "Mosquitto also checks no certificates without TLS and require_certificate")
 	}
+	settings.MinTLSVersion = c.minTLSVersion(l)
 	settings.IPVersion = c.ipVersion(l)
 	host := cmp.Or(l.host, "0.0.0.0")
 	if l.host == "" && settings.IPVersion == "6" {
@@ -200,11 +201,25 @@ func (c *converter) mergeListeners() {
 		l := all[name]
 		l.AllowAnonymous = cmp.Or(l.AllowAnonymous, imported.AllowAnonymous)
 		l.IPVersion = cmp.Or(l.IPVersion, imported.IPVersion)
+		l.MinTLSVersion = cmp.Or(l.MinTLSVersion, imported.MinTLSVersion)
 		l.Identity = cmp.Or(l.Identity, imported.Identity)
 		l.ClientCAFile = cmp.Or(l.ClientCAFile, imported.ClientCAFile)
 		l.ClientCRLFile = cmp.Or(l.ClientCRLFile, imported.ClientCRLFile)
 		all[name] = l
 	}
+}
+
+// minTLSVersion returns the value of min_tls_version for a listener.
+func (c *converter) minTLSVersion(l *listener) string {
+	version := l.get("tls_version")
+	switch {
+	case !l.tls || !version.present() || version.is(olderTLSVersions...):
+	case version.is("tlsv1.3"):
+		return "1.3"
+	default:
+		c.refuse(version, "invalid value %.32q: use tlsv1.2 or tlsv1.3", version.word(0))
+	}
+	return ""
 }
 
 // ipVersion returns the value of ip_version for a listener. To Mosquitto, each wildcard address means one version.

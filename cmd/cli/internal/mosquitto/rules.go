@@ -38,13 +38,17 @@ func refuseRule(names, alternative string, harmless ...string) rule {
 	return rule{action: refused, names: names, text: alternative, harmless: harmless}
 }
 
+// olderTLSVersions lists the values of tls_version that admit TLS 1.2, as LeaseMQ does by default.
+var olderTLSVersions = []string{"tlsv1", "tlsv1.1", "tlsv1.2"}
+
 var rules = []rule{
 	{action: ofBroker, names: `include_dir listener port bind_address connection per_listener_settings
 		persistence retained_persistence persistence_location persistence_file persistent_client_expiration
 		autosave_interval autosave_on_changes
 		max_queued_messages max_queued_bytes max_inflight_messages max_keepalive message_size_limit max_packet_size`},
 	{action: ofListener, names: `protocol socket_domain max_connections websockets_origin listener_allow_anonymous
-		certfile keyfile cafile capath crlfile require_certificate use_identity_as_username use_username_as_clientid`},
+		certfile keyfile cafile capath crlfile require_certificate use_identity_as_username use_username_as_clientid
+		tls_version`},
 	{action: ofSecurity, names: "allow_anonymous password_file acl_file"},
 	{action: ofBridge, names: `address addresses topic cleansession local_cleansession keepalive_interval
 		notifications notifications_local_only notification_topic
@@ -87,8 +91,8 @@ var rules = []rule{
 		"use bridge_cafile, bridge_certfile and bridge_keyfile"),
 	refuseRule("mount_point", "topics cannot get a prefix; use the full names in the clients, "+
 		"and an acl_file in which every rule for them, including anonymous and pattern rules, starts with the prefix"),
-	refuseRule("tls_version bridge_tls_version", "TLS 1.2 cannot be turned off; write tlsv1.2 only if peers without TLS 1.3 may connect",
-		"tlsv1", "tlsv1.1", "tlsv1.2"),
+	refuseRule("bridge_tls_version", "a bridge cannot turn TLS 1.2 off; write tlsv1.2 only if it may connect without TLS 1.3",
+		olderTLSVersions...),
 	refuseRule("tls_keyform tls_engine*", "keys must be PEM files", "pem"),
 	refuseRule("disable_client_cert_date_checks", "expired certificates are always refused; renew them", "false"),
 	refuseRule("use_subject_as_username", "use use_identity_as_username, with common names in the ACL, "+
