@@ -16,7 +16,7 @@ import { showSNSSources } from './snspage.js';
 import { addressTable } from './connect.js';
 import { bindingsTab } from './topicspage.js';
 import { traceTab } from './trace.js';
-import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, plural, shards } from './format.js';
+import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, plural, shards, showSpaces } from './format.js';
 
 const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }) },
@@ -76,7 +76,7 @@ export function queuePage(name, at = '', query, app) {
     button('Move messages', () => moveDialog(name, !!queue.now?.dead_letter_sources)),
     button('Purge', () => purge(queue, reload)),
     button('Delete queue', () => deleteQueue(name, app.node).catch(failureNotice)));
-  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
+  return { title: showSpaces(name), poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
 }
 
 const role = (q) => (q.dead_letter_sources ? 'dead-letter ' : '');
