@@ -38,7 +38,7 @@ func loseNodeAndRunCommands(t *testing.T, role string, signal syscall.Signal) {
 		nodes = append(nodes, harness.SpawnCommand(t, m.command("exec broker serve --config leasemq/"+name+"/broker.yaml")))
 	}
 	const brokerA, brokerB = "https://127.0.0.1:9335", "https://127.0.0.1:9435"
-	const login = ". leasemq/admin.env; export BROKER_ADMIN=" + brokerA + "," + brokerB + "; "
+	const login = ". leasemq/admin.env; "
 	var status string
 	for deadline := time.Now().Add(2 * time.Minute); status == ""; time.Sleep(250 * time.Millisecond) {
 		var err error
