@@ -79,7 +79,8 @@ func (a *backend) copyMessage(original *core.Stored, m adminapi.NewMessage) (_ c
 
 	shown := apiMessage(original, core.MessageState{})
 	sameBody := bytes.Equal(out.Body, original.Body) && m.ContentType == shown.ContentType
-	if sameBody && slices.EqualFunc(wanted, shown.Attributes, sameAttribute) {
+	regrouped := len(original.Group) > 0 && out.Group != string(original.Group) // AMQP's headers repeat the group
+	if sameBody && !regrouped && slices.EqualFunc(wanted, shown.Attributes, sameAttribute) {
 		out.ContentType = string(original.ContentType)
 		out.Attributes = stored
 		return out, "", nil
@@ -87,7 +88,8 @@ func (a *backend) copyMessage(original *core.Stored, m adminapi.NewMessage) (_ c
 
 	// System attributes can describe the body or repeat the attributes, so an edited copy must not have them.
 	if transcode.Entries(original) != "" {
-		return out, "", fmt.Errorf("%w: a map, stream or list can be copied only with its body and attributes unchanged",
+		return out, "", fmt.Errorf(
+			"%w: a map, stream or list can be copied only with its body, group and attributes unchanged",
 			core.ErrInvalidArgument)
 	}
 	if slices.ContainsFunc(stored, func(x core.Attribute) bool { return x.Kind == core.AttributeSystem }) {

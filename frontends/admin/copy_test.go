@@ -38,3 +38,22 @@ func TestCopyKeepsWhatNewMessagesCannotHave(t *testing.T) {
 	n.wantError(http.StatusBadRequest, "invalid_argument", "POST", queuePath("q", "messages"), request("x", added, ref))
 	n.wantError(http.StatusBadRequest, "invalid_argument", "POST", queuePath("q", "messages"), request("x", shown, "0-1"))
 }
+
+func TestCopyIntoAnotherGroupDropsHeadersThatNameTheOldOne(t *testing.T) {
+	n := start(t)
+	n.create("q", "")
+	line := `{"body":"x","group":"old","attributes":[{"kind":"system","name":"hidden","value":"old"}]}`
+	n.expect(http.StatusOK, "POST "+queuePath("q", "import")+" "+line, "Content-Type: "+adminapi.LinesContentType)
+	var list adminapi.MessageList
+	n.want(http.StatusOK, "GET", queuePath("q", "messages"), "", &list)
+	for group, kept := range map[string]int{"old": 1, "new": 0} {
+		const request = `{"copy_of":{"queue":"q","ref":%q},"messages":[{"body":"x","group":%q}]}`
+		var res adminapi.PublishResponse
+		n.want(http.StatusOK, "POST", queuePath("q", "messages"), fmt.Sprintf(request, list.Messages[0].Ref, group), &res)
+		var exported adminapi.ExportList
+		n.want(http.StatusOK, "GET", queuePath("q", "export")+"?id="+res.Messages[0].ID, "", &exported)
+		if m := exported.Messages[0]; len(m.Attributes) != kept || len(res.Warnings) != 1-kept {
+			t.Errorf("got the copy %+v with the warnings %q for the group %s", m, res.Warnings, group)
+		}
+	}
+}
