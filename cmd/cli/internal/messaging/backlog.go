@@ -34,6 +34,40 @@ func printBacklog(std command.Streams, q adminapi.Queue) {
 	}
 }
 
+// queueRemover deletes queues, and no more than it has announced.
+type queueRemover struct {
+	std        command.Streams
+	client     *command.Client
+	conditions map[string]url.Values // by queue
+}
+
+func (r queueRemover) announce(cmd *cobra.Command, name string) (err error) {
+	r.conditions[name], err = announceRemoval(cmd.Context(), r.std, r.client, name)
+	return err
+}
+
+func (r queueRemover) remove(cmd *cobra.Command, name string) error {
+	// This queue may send to another of the announced ones, whose condition would then fail. So check those now.
+	for other, conditions := range r.conditions {
+		if other == name || !conditions.Has("if_removal") {
+			continue
+		}
+		var q adminapi.Queue
+		get := command.With(command.At(adminapi.GetQueue, other), "removal", "true")
+		if err := command.Call(cmd.Context(), r.client, get, nil, &q); err != nil {
+			return err
+		}
+		if q.Removal == nil || fmt.Sprint(q.Removal.Version) != conditions.Get("if_removal") {
+			return command.Failf(command.ExitConflict,
+				"nothing was deleted, because what sends to %s has changed; run the command again", other)
+		}
+		conditions.Del("if_removal")
+	}
+	op := command.WithQuery(command.At(adminapi.DeleteQueue, name), r.conditions[name])
+	delete(r.conditions, name)
+	return command.Call(cmd.Context(), r.client, op, nil, nil)
+}
+
 // announceRemoval prints what deleting a queue would do. It returns the conditions that keep the deletion from doing more.
 func announceRemoval(ctx context.Context, std command.Streams, c *command.Client, name string) (url.Values, error) {
 	var q adminapi.Queue

@@ -282,17 +282,9 @@ func newQueueSetCommand(std command.Streams, c *command.Client) *cobra.Command {
 }
 
 func newQueueRemoveCommand(std command.Streams, c *command.Client) *cobra.Command {
-	conditions := map[string]url.Values{} // by queue
-	announce := func(cmd *cobra.Command, name string) (err error) {
-		conditions[name], err = announceRemoval(cmd.Context(), std, c, name)
-		return err
-	}
-	remove := func(cmd *cobra.Command, name string) error {
-		op := command.WithQuery(command.At(adminapi.DeleteQueue, name), conditions[name])
-		return command.Call(cmd.Context(), c, op, nil, nil)
-	}
+	r := queueRemover{std: std, client: c, conditions: map[string]url.Values{}}
 	const short = "Delete queues with their messages and history"
-	cmd := command.NewDestructiveCommand(std, "rm NAME...", short, "delete", announce, remove)
+	cmd := command.NewDestructiveCommand(std, "rm NAME...", short, "delete", r.announce, r.remove)
 	cmd.Long = "--if-empty needs no confirmation. " +
 		"It keeps each queue that has a message, even one that is in flight or\n" +
 		"delayed or in its history, and then exits with 6. It is refused for a queue with a partition\n" +
