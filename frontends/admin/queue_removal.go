@@ -40,8 +40,12 @@ func (a *backend) queueRemoval(ctx context.Context, name string) (*adminapi.Queu
 	if err != nil {
 		return nil, err
 	}
+	forwarders, err := a.forwardersTo(ctx, name)
+	if err != nil {
+		return nil, err
+	}
 
-	removal := &adminapi.QueueRemoval{Version: contentVersion(filters, sources, schedules)}
+	removal := &adminapi.QueueRemoval{Version: contentVersion(filters, sources, schedules, forwarders)}
 	add := func(effect string, names []string) {
 		if len(names) > maxNamedDependents {
 			names = append(names[:maxNamedDependents], "and others")
@@ -53,7 +57,21 @@ func (a *backend) queueRemoval(ctx context.Context, name string) (*adminapi.Queu
 	add("its bindings to these topic filters are deleted", filters)
 	add("these queues dead-letter to it, which creates it again without its own settings", sources)
 	add("these schedules stay, but lose the queue that they send to", schedules)
+	add("these queues forward or copy messages to it, and will skip that rule", forwarders)
 	return removal, nil
+}
+
+// forwardersTo lists the queues whose forwarding rules name the given one. It loads no queue.
+func (a *backend) forwardersTo(ctx context.Context, target string) (names []string, _ error) {
+	const internal = false
+	err := a.eachQueue(ctx, "", "", scanPage, internal, func(name string) bool {
+		q, err := a.engine.Catalog().Describe(name)
+		if err == nil && q.Config.Forwarding.LeadsTo(target) { // a deleted or unreadable queue forwards nothing
+			names = append(names, name)
+		}
+		return true
+	})
+	return names, err
 }
 
 // checkRemoval applies the parameter if_removal of a request that deletes a queue.
@@ -63,7 +81,7 @@ func (a *backend) checkRemoval(r *http.Request, name string) error {
 	}
 	removal, err := a.queueRemoval(r.Context(), name)
 	if err == nil && fmt.Sprint(removal.Version) != r.URL.Query().Get("if_removal") {
-		return fmt.Errorf("the bindings, dead-letter sources or schedules of queue %.200q were %w",
+		return fmt.Errorf("the bindings, schedules or queues that send to queue %.200q were %w",
 			name, definitions.ErrChanged)
 	}
 	return err
