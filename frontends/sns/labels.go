@@ -8,19 +8,18 @@ import (
 // QueueLabel says which subscription an internal queue belongs to, or returns "" for any other queue. The admin API shows
 // the label in place of the queue's generated name.
 func (s *service) QueueLabel(queue string) string {
-	held := strings.HasPrefix(queue, holdingQueues)
-	if !held && !strings.HasPrefix(queue, outboxQueues) {
-		return ""
+	id, held := strings.CutPrefix(queue, holdingQueues)
+	if held {
+		queue = outboxQueues + id
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, sub := range s.subscriptions {
-		if held && sub.holdingQueue() == queue {
-			return fmt.Sprintf("dead letters for %s of SNS topic %s", sub.loggedEndpoint(), sub.Topic)
-		}
-		if !held && sub.queue == queue {
-			return fmt.Sprintf("%s of SNS topic %s (webhook %s)", sub.loggedEndpoint(), sub.Topic, sub.publicID())
-		}
+	sub := s.byOutbox[queue]
+	switch {
+	case sub == nil:
+		return ""
+	case held:
+		return fmt.Sprintf("dead letters for %s of SNS topic %s", sub.loggedEndpoint(), sub.Topic)
 	}
-	return ""
+	return fmt.Sprintf("%s of SNS topic %s (webhook %s)", sub.loggedEndpoint(), sub.Topic, sub.publicID())
 }

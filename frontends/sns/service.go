@@ -59,6 +59,7 @@ type service struct {
 	mu            sync.Mutex
 	names         []string                 // of all topics, sorted
 	subscriptions map[string]*subscription // by ID
+	byOutbox      map[string]*subscription // the same, by the name that outboxQueue returns
 	outboxes      *outboxRunner            // nil while Run is not active
 	lastID        int64                    // the time in the newest subscription ID
 }
@@ -115,6 +116,7 @@ func (s *service) newID() string {
 
 func openService(p *Plugin, broker *core.Client) (*service, error) {
 	s := &service{Plugin: p, broker: broker, subscriptions: make(map[string]*subscription)}
+	s.byOutbox = make(map[string]*subscription)
 	s.inFlight.init(p.host.Memory)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -407,6 +409,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 	}
 	sub.active = *active
 	s.subscriptions[r.ID] = sub
+	s.byOutbox[sub.outboxQueue()] = sub
 	if i, found := sub.topic.search(r.ID); found {
 		sub.topic.subscriptions[i] = sub
 	} else {
@@ -442,6 +445,7 @@ func (s *service) forgetSubscription(sub *subscription) {
 		sub.outbox.stop()
 	}
 	delete(s.subscriptions, sub.ID)
+	delete(s.byOutbox, sub.outboxQueue())
 	i, _ := sub.topic.search(sub.ID)
 	sub.topic.subscriptions = slices.Delete(sub.topic.subscriptions, i, i+1)
 }
