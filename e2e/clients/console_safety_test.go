@@ -12,7 +12,8 @@ func TestConsoleLosesNothingUnannounced(t *testing.T) {
 	t.Parallel()
 	browse := browserScript(t, "console_safety.mjs")
 	const settings = `sns: # the host is not in allowed_endpoints, so nothing is sent
-  topics: [{ name: hooks, subscriptions: [{ url: "http://127.0.0.1:1/secret-a" }, { url: "http://127.0.0.1:1/secret-b" }] }]
+  topics: [{ name: hooks, subscriptions: [
+    { url: "http://127.0.0.1:1/red" }, { url: "http://ann:secret-a@127.0.0.1:1/in?team=blue&token=secret-b" }] }]
 `
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)))
 }

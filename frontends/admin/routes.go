@@ -280,6 +280,9 @@ func checkNoBody(r *http.Request) error {
 	return nil
 }
 
+// roleHeader tells a plugin the role of its caller. It replaces any value that the client has sent.
+const roleHeader = "Leasemq-Caller-Role"
+
 // pluginRoute serves a plugin's HTTP handler below /api/v1/plugins/NAME. Requests are handled locally, even on a
 // standby. If the handler panics, only that request fails. The broker cannot know what a plugin exposes, so the route
 // requires the admin role.
@@ -307,6 +310,7 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 				Message: "plugin failed; see the broker's log",
 			})
 		}()
+		r.Header.Set(roleHeader, s.access.callerRole(callerOf(r)).String())
 		h.ServeHTTP(tracked, r)
 	})
 	rt := extraRoute("", prefix+"/", adminapi.RoleAdmin, "plugin."+name, serve)

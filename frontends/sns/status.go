@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -53,7 +54,10 @@ type SubscriptionStatus struct {
 	Version  uint64 `json:"version"` // for if_version
 	Protocol string `json:"protocol"`
 	// Endpoint is the name of a queue, or a URL without its user, path and query, which may hold secrets.
-	Endpoint          string `json:"endpoint"`
+	Endpoint string `json:"endpoint"`
+	// Path is the rest of a URL, with likely credentials in its query masked. Only the list of a topic's subscriptions has it,
+	// for an administrator who passes "paths=true".
+	Path              string `json:"path,omitzero"`
 	State             string `json:"state"` // pending, confirmed, ending or deleted
 	User              string `json:"user,omitzero"`
 	Operator          string `json:"operator,omitzero"` // the user of the admin API who subscribed a URL
@@ -83,6 +87,36 @@ func (s *subscription) loggedEndpoint() string {
 		return s.queue
 	}
 	return s.Endpoint
+}
+
+// roleHeader holds the caller's role. The admin API sets it.
+const roleHeader = "Leasemq-Caller-Role"
+
+// A query parameter is taken for a credential unless it is a short, plain value under a name that does not suggest one.
+var (
+	plainParameter = regexp.MustCompile(`^[\w.-]+=[\w.-]{0,15}$`)
+	credentialName = regexp.MustCompile(`(?i)auth|code|cred|hash|jwt|key|mac|pass|pin|pw|secret|session|sig|tok`)
+)
+
+// shownPath returns the path and query of a webhook for SubscriptionStatus, or "" for another subscription.
+func (s *subscription) shownPath() string {
+	u, err := url.Parse(s.Endpoint)
+	if err != nil || !s.isHTTP() {
+		return ""
+	}
+	if u.RawQuery == "" {
+		return u.EscapedPath()
+	}
+	parameters := strings.Split(u.RawQuery, "&")
+	for i, parameter := range parameters {
+		name, _, hasValue := strings.Cut(parameter, "=")
+		if !hasValue || strings.HasSuffix(parameter, "=") {
+			parameters[i] = mask // it may be a bare token, such as one in Base64
+		} else if !plainParameter.MatchString(parameter) || credentialName.MatchString(name) {
+			parameters[i] = name + "=" + mask
+		}
+	}
+	return u.EscapedPath() + "?" + strings.Join(parameters, "&")
 }
 
 const (
@@ -192,17 +226,27 @@ func (s *service) serveSubscriptions(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	// An administrator can also read the paths in an export.
+	showsPaths := r.FormValue("paths") == "true" && r.Header.Get(roleHeader) == "admin"
+	pathOf := func(sub *subscription) string {
+		if !showsPaths {
+			return ""
+		}
+		return sub.shownPath()
+	}
 	for _, sub := range s.subscriptionsOf(r.PathValue("topic")) {
 		o := cmp.Or(sub.outbox, new(outbox))
 		numbers := map[string]int64{"delivered": o.delivered.Load(), "failed": o.failed.Load()}
 		endpoint := sub.loggedEndpoint()
 		l.add(sub, endpoint+" "+sub.publicID(), numbers,
-			endpoint, sub.publicID(), sub.queue, sub.State, sub.deadLetterQueue, sub.Attributes[attrFilterPolicy])
+			endpoint+pathOf(sub), sub.publicID(), sub.queue, sub.State, sub.deadLetterQueue, sub.Attributes[attrFilterPolicy])
 	}
 	entries, more, count := l.page()
 	list := SubscriptionList{Subscriptions: []SubscriptionStatus{}, Count: count}
 	for _, e := range entries {
-		list.Subscriptions = append(list.Subscriptions, s.status(r.Context(), e.item))
+		status := s.status(r.Context(), e.item)
+		status.Path = pathOf(e.item)
+		list.Subscriptions = append(list.Subscriptions, status)
 	}
 	if more {
 		list.Next = entries[len(entries)-1].cursor

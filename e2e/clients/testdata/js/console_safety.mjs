@@ -90,8 +90,18 @@ async function checkTrace() {
 async function checkWebhooks() {
   const [{ id }] = (await api(`${topics}/hooks/subscriptions`)).subscriptions;
   assert.deepEqual((await api(`${topics}/hooks/subscriptions?search=${id}`)).subscriptions.map((s) => s.id), [id]);
+  // The broker would report this problem only after a minute.
+  const name = `webhook ${id} of SNS topic "hooks"`;
+  const overview = { ...await api("overview?states=true"), problems: [`the ${name} gets no messages`] };
+  await page.route("**/api/v1/overview?*", (route) => route.fulfill({ json: overview }));
+  await open("");
+  await page.getByRole("link", { name }).first().click();
+  await page.unroute("**/api/v1/overview?*");
+  await page.getByText(`webhook ${id}`, { exact: true }).waitFor();
+  assert.equal(await page.locator("tbody tr").count(), 1);
   await open("sns/hooks");
-  await page.getByText(`webhook ${id}`).waitFor();
+  await page.getByText("http://127.0.0.1:1/red").waitFor();
+  await page.getByText("http://127.0.0.1:1/in?team=blue&token=****").waitFor();
   assert.doesNotMatch(await page.locator("main").innerText(), /secret-[ab]/);
   await accessible("two webhooks on one host");
 }
@@ -158,6 +168,19 @@ async function checkPreview() {
   await accessible("the values of an import");
 }
 
+// checkPathsNeedAdmin uses the login of checkSecrets.
+async function checkPathsNeedAdmin() {
+  for (const role of ["monitor", "operator", "admin"]) {
+    const listed = await page.evaluate(async (name) => {
+      const { request } = await import("./api.js");
+      await request("POST", "users?discard=true", { name, role: name, password: "a long password" });
+      const headers = { Authorization: `Basic ${btoa(`${name}:a long password`)}`, "Leasemq-Caller-Role": "admin" };
+      return (await fetch("../api/v1/plugins/sns/topics/hooks/subscriptions?paths=true&search=red", { headers, credentials: "omit" })).json();
+    }, role);
+    assert.deepEqual(listed.subscriptions.map((s) => s.path), role === "admin" ? ["/red"] : []);
+  }
+}
+
 await run({}, async () => {
   expectStatus(409);
   for (const check of [checkTopicRemoval, checkQueueRemoval, checkRetained, checkTrace, checkWebhooks, checkStalledPoll]) {
@@ -166,5 +189,6 @@ await run({}, async () => {
   }
   await api("topics/bindings", { filter: "x/#", queue: "payroll", selector: "n = 1" });
   await checkSecrets();
+  await checkPathsNeedAdmin();
   await checkPreview();
 });

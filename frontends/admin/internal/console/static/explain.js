@@ -62,13 +62,23 @@ function finding({ code: kind, number }) {
   };
 }
 
-// setLinkedText is like setText, but links each "connection ID" to that connection. Quoted names are chosen by clients,
-// so they never become links.
-function setLinkedText(parent, text) {
-  const parts = text.split(/("(?:[^"\\]|\\.)*"|\bconnection \d+)/)
-    .map((part, position) => ({ part, position, id: part.match(/^connection (\d+)$/)?.[1] }));
-  sync(parent, parts, (p) => `${p.position} ${p.id}`, ({ id }) => {
-    const node = id ? link(`#/connections?search=${id}`) : document.createTextNode('');
+const subscriptionHash = (topic, id) => `#/sns/${topic}?search=${id}`;
+
+// targetOf returns the link for a part of a text that names a connection or an SNS subscription.
+function targetOf(part) {
+  const connection = part.match(/^connection (\d+)$/)?.[1];
+  if (connection) return `#/connections?search=${connection}`;
+  const [, id, topic] = part.match(/^(?:webhook|subscription) ([\da-f]{16}) of SNS topic "([\w.-]+)"$/) ?? [];
+  return id && subscriptionHash(topic, id);
+}
+
+// setLinkedText is like setText, but links each connection and SNS subscription to its row. Quoted names are chosen by
+// clients, so nothing inside them becomes a link.
+export function setLinkedText(parent, text) {
+  const parts = text.split(/("(?:[^"\\]|\\.)*"|\bconnection \d+|\b(?:webhook|subscription) [\da-f]{16} of SNS topic "[\w.-]+")/)
+    .map((part, position) => ({ part, position, to: targetOf(part) }));
+  sync(parent, parts, (p) => `${p.position} ${p.to}`, ({ to }) => {
+    const node = to ? link(to) : document.createTextNode('');
     return { node, update: (p) => setText(node, p.part) };
   });
 }
@@ -126,8 +136,13 @@ export function producersTab(_, __, queue) {
   };
 }
 
-// labeledLink links to a queue of the overview, and shows a queue with a generated name by its label.
-export const labeledLink = ({ labels = {} }, name) => (Object.hasOwn(labels, name) ? queueLink(name, labels[name]) : queueLink(name));
+// labeledLink links to a queue of the overview, and shows a queue with a generated name by its label. The queue of
+// a webhook leads to its subscription.
+export function labeledLink({ labels = {} }, name) {
+  if (!Object.hasOwn(labels, name)) return queueLink(name);
+  const [, topic, id] = labels[name].match(/ of SNS topic ([\w.-]+) \(webhook ([\da-f]{16})\)$/) ?? [];
+  return id ? link(subscriptionHash(topic, id), labels[name]) : queueLink(name, labels[name]);
+}
 
 // attentionPanel lists the queues that need attention, given the overview. It is hidden if there are none.
 export function attentionPanel() {

@@ -4,7 +4,7 @@ import { get, ready, request } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
 import { confirmDiscards } from './discards.js';
 import { el, fill, setText, set, sync } from './dom.js';
-import { attentionPanel, labeledLink } from './explain.js';
+import { attentionPanel, labeledLink, setLinkedText } from './explain.js';
 import { button, link, metric, partialWarning, row, table } from './components.js';
 import { dialog } from './dialog.js';
 import { age, atLeast, cli, count, plural, rate } from './format.js';
@@ -61,7 +61,7 @@ export function overviewPage(_, __, { node }) {
     const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
     const lasting = [...own.problems ?? [], ...all.problems ?? []];
     failing.hidden = !lasting.length;
-    setText(failing, ['Problems:', ...lasting].join('\n'));
+    setLinkedText(failing, ['Problems:', ...lasting].join('\n'));
     const pending = (shards.warnings ?? cluster.warnings ?? own.warnings ?? []) // each list includes the next
       .filter((w) => !lasting.some((p) => p.includes(w)));
     stopped.hidden = !all.stopped;

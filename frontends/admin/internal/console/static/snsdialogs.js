@@ -9,8 +9,8 @@ import { cli, plural } from './format.js';
 // snsPath returns the API endpoint of the SNS topics, or of something below them.
 export const snsPath = (...parts) => path('plugins', 'sns', 'topics', ...parts);
 
-// endpointName names a subscription. A URL comes without its path, which can be a secret, so it needs the ID to be unique.
-const endpointName = ({ protocol, endpoint, id }) => (protocol.startsWith('http') ? `${endpoint} (webhook ${id})` : endpoint);
+// endpointName names a subscription. Only an administrator gets the path of a URL, so a webhook needs its ID to be unique.
+const endpointName = ({ protocol, endpoint, path: rest = '', id }) => (protocol.startsWith('http') ? `${endpoint}${rest} (webhook ${id})` : endpoint);
 
 // topicDialog edits a topic, or creates one if the topic has no name.
 export function topicDialog(topic, refresh) {

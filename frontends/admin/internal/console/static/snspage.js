@@ -42,11 +42,11 @@ function topicPage(name, query, { refresh }) {
     button('Add a subscription', () => subscriptionDialog(name, {}, refresh)), edit, remove, declared);
   const list = pagedList({
     title: 'Subscriptions', base: `#/sns/${encodeURIComponent(name)}`, endpoint: snsPath(name, 'subscriptions'),
-    field: 'subscriptions', query, refresh, columns, nothing: 'No subscriptions.',
+    fixed: { paths: true }, field: 'subscriptions', query, refresh, columns, nothing: 'No subscriptions.',
     orders: { Endpoint: 'endpoint', '#Delivered': 'delivered', '#Failed': 'failed' }, sorted: 'endpoint',
-    key: (s) => `${s.id} ${s.dead_letter_queue}`, makeRow: (s) => subscriptionRow(name, s, refresh),
+    key: (s) => `${s.id} ${s.path} ${s.dead_letter_queue}`, makeRow: (s) => subscriptionRow(name, s, refresh),
   });
-  const about = el('p', { class: 'about' }, 'A URL is shown without its path, which can be a secret. Search for the ID of a webhook to find it. ' +
+  const about = el('p', { class: 'about' }, 'Only administrators see the path and query of a URL, which can be secret. ' +
     'Only HTTP and HTTPS subscriptions have a backlog. ' +
     'Their counts include confirmation requests, and start at zero after a restart or failover.');
   const content = el('div', { class: 'stack' },
@@ -87,7 +87,7 @@ function subscriptionRow(topic, sub, refresh) {
   const filter = el('code', { class: 'filter-policy' });
   const error = el('span', { class: 'last-error' });
   const http = protocol.startsWith('http');
-  const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(endpoint) : endpoint,
+  const name = el('span', {}, !http && `${protocol} `, protocol === 'sqs' ? queueLink(endpoint) : endpoint + (sub.path ?? ''),
     http && [' ', el('small', { class: 'source' }, `webhook ${sub.id}`)]);
   const edit = button('Edit', () => subscriptionDialog(topic, latest, refresh));
   const resume = button('Resume', () => resumeDialog(topic, latest, refresh));
