@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/xml"
 	"errors"
 	"os"
 	"path/filepath"
@@ -212,10 +211,8 @@ func TestWarmupNeedsALevelRateAndAnIdleCompiler(t *testing.T) {
 
 func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	root := t.TempDir()
-	for _, file := range []string{chartFile, performancePage} {
-		if err := os.MkdirAll(filepath.Join(root, filepath.Dir(file)), 0o700); err != nil {
-			t.Fatal(err)
-		}
+	if err := os.MkdirAll(filepath.Join(root, filepath.Dir(performancePage)), 0o700); err != nil {
+		t.Fatal(err)
 	}
 	for _, file := range []string{readmeFile, performancePage} {
 		const page = "intro\n<!-- begin generated: brokers -->\nstale\n<!-- end generated: brokers -->\noutro\n" +
@@ -260,17 +257,34 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 			"| rate | 25,000/s | A&B: 10,000/s | 2.50 |", "| idle | 8.00 KiB | A&B: 2.00 KiB | 0.25 |")
 	}
 	wantText(t, read(performancePage), "| A&B | 1.2 | none |", "| minor |", "| Worse: 1.00/s; Broken: failed |")
-	wantText(t, read(performancePage), `"rate" to "idle": `, `"minor": `, "measured on 2001-02-03 ", "4.00/s (still warming up)")
+	wantText(t, read(performancePage), "2001-02-03", "4.00/s (still warming up)")
 	equal, unequal, _ := strings.Cut(read(performancePage), "\n\n| Only LeaseMQ waits for the disk |")
 	wantText(t, equal, "| Equal durability |", "| rate |", "| idle |")
 	wantText(t, unequal, "| minor |")
 	wantText(t, read(readmeFile), "ahead in 2 of 3 workloads")
-	if text := read(readmeFile) + read(chartFile); strings.Contains(text, "minor") {
-		t.Errorf("the README or the chart shows a workload that is not a headline: %s", text)
+	if text := read(readmeFile); strings.Contains(text, "minor") {
+		t.Errorf("the README shows a workload that is not a headline: %s", text)
 	}
 	wantText(t, read(resultsFile), `"kept"`)
-	wantText(t, read(chartFile), "2.50×", "0.25×")
-	if err := xml.Unmarshal([]byte(read(chartFile)), new(struct{})); err != nil {
-		t.Errorf("the chart is not valid XML: %v", err)
+}
+
+func TestTableStatesItsDatesAndVersionsOnce(t *testing.T) {
+	measured := func(date, version string, seconds float64) outcome {
+		return outcome{
+			Date: date, Machine: "linux/amd64 with 2 cores", Runs: 3, Seconds: seconds,
+			Entries: []entry{{Name: "LeaseMQ", Version: version, Durability: "fsync"}},
+		}
 	}
+	older := measured("2001-02-03", "1.0", 2)
+	newer := measured("2001-02-05", "1.1", 10)
+	const prefix = "\nEach figure is the median of 3 runs of "
+	for want, list := range map[string][]outcome{
+		"2 s on linux/amd64 with 2 cores (LeaseMQ 1.0; 2001-02-03).\n":                          {older, older},
+		"2 to 10 s on linux/amd64 with 2 cores (LeaseMQ 1.0, 1.1; 2001-02-03 to 2001-02-05).\n": {older, newer, older},
+	} {
+		if got := describeRuns(list); got != prefix+want {
+			t.Errorf("got %q, want %q", got, prefix+want)
+		}
+	}
+	wantText(t, versionsTable([]outcome{older, newer, older}), "| LeaseMQ | 1.0, 1.1 | fsync |")
 }

@@ -1,12 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"html"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,14 +16,13 @@ import (
 const (
 	performancePage = "docs/reference/performance.md"
 	resultsFile     = "docs/performance.json"
-	chartFile       = "docs/images/comparison.svg"
 	readmeFile      = "README.md"
 )
 
 // sectionBrokers is the section that compares LeaseMQ with other brokers.
 const sectionBrokers = "brokers"
 
-// updateDocumentation saves outcomes and regenerates the chart and the tables from the saved results. An outcome replaces
+// updateDocumentation saves outcomes and regenerates the tables from the saved results. An outcome replaces
 // all earlier results of its workload, so that no ratio mixes different measurements. Rows follow the order of the known
 // workloads, and results of unknown ones are dropped.
 func updateDocumentation(root string, known []workload, outcomes []outcome) error {
@@ -57,16 +55,14 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 	array := "[\n" + strings.Join(lines, ",\n") + "\n]\n"
 	errs := []error{os.WriteFile(filepath.Join(root, resultsFile), []byte(array), 0o644)}
 	for name, list := range sections {
-		page := metricsTable(list)
+		page := metricsTable(list) + describeRuns(list)
 		if name == sectionBrokers {
-			page = brokersTables(list, true) + "\n" + versionsTable(list)
+			page = brokersTables(list, true) + describeRuns(list) + "\n" + versionsTable(list)
 			headline := slices.DeleteFunc(slices.Clone(list), func(o outcome) bool { return !o.headline })
-			readme := "![LeaseMQ relative to other brokers; the tables below have the same data](" + chartFile + ")\n\n" +
-				brokersTables(headline, false) + describeRuns(headline) + describeLosses(list)
-			errs = append(errs, os.WriteFile(filepath.Join(root, chartFile), []byte(chart(headline)), 0o644),
-				replaceSection(filepath.Join(root, readmeFile), name, readme))
+			readme := brokersTables(headline, false) + describeRuns(headline) + describeLosses(list)
+			errs = append(errs, replaceSection(filepath.Join(root, readmeFile), name, readme))
 		}
-		errs = append(errs, replaceSection(filepath.Join(root, performancePage), name, page+describeRuns(list)))
+		errs = append(errs, replaceSection(filepath.Join(root, performancePage), name, page))
 	}
 	return errors.Join(errs...)
 }
@@ -177,14 +173,26 @@ func describeLosses(list []outcome) string {
 		performancePage, losses, len(list))
 }
 
+// versionsTable has a row for each broker, with all of its versions that were measured.
 func versionsTable(list []outcome) string {
-	text := tableHeader("Broker", "Version", "Durability")
+	type broker struct{ name, durability string }
+	var brokers []broker
+	versions := map[broker][]string{}
 	for _, o := range list {
 		for _, e := range o.Entries {
-			if row := tableRow(e.Name, e.Version, e.Durability); !e.Failed && !strings.Contains(text, row) {
-				text += row
+			if e.Failed {
+				continue
 			}
+			b := broker{e.Name, e.Durability}
+			if !slices.Contains(brokers, b) {
+				brokers = append(brokers, b)
+			}
+			versions[b] = appendDistinct(versions[b], e.Version)
 		}
+	}
+	text := tableHeader("Broker", "Version", "Durability")
+	for _, b := range brokers {
+		text += tableRow(b.name, strings.Join(versions[b], ", "), b.durability)
 	}
 	return text
 }
@@ -208,110 +216,43 @@ func metricsTable(list []outcome) string {
 	return text
 }
 
-// describeRuns returns a paragraph that says how the results were measured. If they differ in date or machine,
-// it has a sentence for each range of rows.
-func describeRuns(outcomes []outcome) string {
-	var list []outcome // In the order of the rows.
-	for _, group := range groupByDurability(outcomes) {
-		list = append(list, group.outcomes...)
-	}
-	origin := func(o outcome) string { return fmt.Sprint(o.Date, o.Machine, o.Runs) }
-	text := "\n"
-	for from, to := 0, 0; from < len(list); from = to {
-		for to < len(list) && origin(list[to]) == origin(list[from]) {
-			to++
-		}
-		switch to - from {
-		case len(list):
-		case 1:
-			text += fmt.Sprintf("%q: ", list[from].Title)
-		default:
-			text += fmt.Sprintf("%q to %q: ", list[from].Title, list[to-1].Title)
-		}
-		text += describeOrigin(list[from:to])
-	}
-	return text
-}
-
-// describeOrigin returns a sentence about results that were measured together.
-func describeOrigin(list []outcome) string {
-	first := list[0]
-	runs := fmt.Sprintf("Each figure is the median of %d runs", first.Runs)
-	if first.Runs == 1 {
-		runs = "Each figure comes from one run"
-	}
-	shortest := first.Seconds
-	longest := first.Seconds
+// describeRuns returns a paragraph that says once, for a whole table, how its results were measured.
+func describeRuns(list []outcome) string {
+	var runs []int
+	var seconds []float64
+	var versions, dates, machines []string
 	for _, o := range list {
-		shortest = min(shortest, o.Seconds)
-		longest = max(longest, o.Seconds)
+		runs = append(runs, o.Runs)
+		seconds = append(seconds, o.Seconds)
+		dates = append(dates, o.Date)
+		versions = appendDistinct(versions, o.Entries[0].Version)
+		machines = appendDistinct(machines, o.Machine)
 	}
-	switch {
-	case first.Section == "backlog": // That workload ends after a fixed number of messages.
-	case shortest == longest:
-		runs += fmt.Sprintf(" of %g s", longest)
-	default:
-		runs += fmt.Sprintf(" of %g to %g s", shortest, longest)
+	method := "Each figure is the median of " + formatRange(runs) + " runs"
+	if slices.Max(runs) == 1 {
+		method = "Each figure comes from one run"
 	}
-	return fmt.Sprintf("%s, measured on %s on %s.\n", runs, first.Date, first.Machine)
+	if list[0].Section != "backlog" { // That workload ends after a fixed number of messages.
+		method += " of " + formatRange(seconds) + " s"
+	}
+	return fmt.Sprintf("\n%s on %s (LeaseMQ %s; %s).\n",
+		method, strings.Join(machines, " or "), strings.Join(versions, ", "), formatRange(dates))
 }
 
-// chart draws each ratio of brokersTable as a bar on a logarithmic scale. The background is transparent, and the colors
-// are midtones that are readable on both white and black.
-func chart(list []outcome) string {
-	const (
-		left, right, top, rowHeight = 490.0, 770.0, 40, 24
-		gray, blue, orange          = "#737b85", "#2f81d6", "#cf6a1d"
-	)
-	var labels []string
-	var ratios []float64   // Zero for the heading of a group.
-	low, high := -1.0, 1.0 // The range of the axis, as powers of two.
-	for _, group := range groupByDurability(list) {
-		labels = append(labels, group.title)
-		ratios = append(ratios, 0)
-		for _, o := range group.outcomes {
-			best := o.others()[0]
-			if r := o.advantage(best); r > 0 && !math.IsInf(r, 0) {
-				labels = append(labels, o.Title+" vs. "+best.Name)
-				ratios = append(ratios, r)
-				low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
-			}
-		}
+// formatRange returns "MIN to MAX", or a single value if all values are equal.
+func formatRange[T cmp.Ordered](values []T) string {
+	low := slices.Min(values)
+	high := slices.Max(values)
+	if low == high {
+		return fmt.Sprint(low)
 	}
-	x := func(ratio float64) float64 { return left + (right-left)*(math.Log2(ratio)-low)/(high-low) }
-	height := top + rowHeight*len(ratios) + 8
-	center := x(1)
-	var b strings.Builder
-	fmt.Fprintf(&b,
-		`<svg xmlns="http://www.w3.org/2000/svg" width="830" height="%d" viewBox="0 0 830 %[1]d" role="img" `+
-			`font-family="Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n", height, gray)
-	b.WriteString("<title>LeaseMQ relative to other brokers, on a logarithmic scale</title>\n")
-	text := func(x float64, y int, anchor, color, s string) {
-		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="%s" fill="%s">%s</text>`+"\n",
-			x, y, anchor, color, html.EscapeString(s))
+	return fmt.Sprintf("%v to %v", low, high)
+}
+
+// appendDistinct appends s to list, unless s is empty or already in the list.
+func appendDistinct(list []string, s string) []string {
+	if s == "" || slices.Contains(list, s) {
+		return list
 	}
-	text(0, 22, "start", gray, "Ratio to the best other broker (logarithmic scale)")
-	text(center-8, 22, "end", orange, "LeaseMQ is worse")
-	text(center+8, 22, "start", blue, "LeaseMQ is better")
-	for i, r := range ratios {
-		y := top + rowHeight*i
-		if r == 0 {
-			fmt.Fprintf(&b, `<text y="%d" font-weight="bold">%s</text>`+"\n", y+13, labels[i])
-			continue
-		}
-		color := blue
-		anchor := "start"
-		gap := 6.0
-		if r < 1 {
-			color = orange
-			anchor = "end"
-			gap = -6
-		}
-		text(0, y+13, "start", gray, labels[i])
-		fmt.Fprintf(&b, `<rect x="%.1f" y="%d" width="%.1f" height="16" fill="%s"/>`+"\n",
-			min(center, x(r)), y, math.Abs(x(r)-center), color)
-		text(x(r)+gap, y+13, anchor, gray, formatNumber(r)+"×")
-	}
-	fmt.Fprintf(&b, `<path d="M%.1f 8V%d" stroke="%s"/>`+"\n</svg>\n", center, height-8, gray)
-	return b.String()
+	return append(list, s)
 }

@@ -16,7 +16,7 @@ import (
 type workload struct {
 	name, title string
 	args        string
-	metrics     []metric // The first metric is the main one, which the README and the chart show.
+	metrics     []metric // The first metric is the main one, which the README shows.
 	before      string   // A command line that runs on the same server before each run.
 	beside      string   // A command line that runs on the same server during each run.
 	stretch     float64  // Multiplies --duration. Zero means 1.
@@ -27,7 +27,7 @@ type workload struct {
 	// blocks can stall, which would distort the next run's tail latency.
 	rest time.Duration
 
-	headline   bool   // The README and the chart show the workload.
+	headline   bool   // The README shows the workload.
 	section    string // The table in docs/reference/performance.md that shows the results.
 	contenders []*contender
 }
@@ -131,10 +131,10 @@ const cleanSessionWorkloads = "mqtt-clean-single mqtt-clean-200 mqtt-clean-2000 
 // commitWorkloads have several clients that wait for the disk at once, so they show how well commits are shared.
 const commitWorkloads = "sqs-fifo sqs openwire-transactions openwire stomp-sync mqtt-qos1"
 
-// headlineWorkloads are the workloads that the README shows, whatever their results.
-const headlineWorkloads = "sqs stomp openwire " + // the basic workload of each queue protocol
-	"mqtt-clean-2000 mqtt-idle " + // many devices, active and idle
-	"mqtt-single" // no concurrency, so that each message pays for a whole fsync
+// headlineWorkloads are the workloads that the README shows, whatever their results. LeaseMQ stores their
+// messages durably.
+const headlineWorkloads = "sqs stomp openwire amqp mqtt-200 " + // concurrent senders on each protocol
+	"stomp-single" // no concurrency, so that each message pays for a whole fsync
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters. The prefix "slow-" before it does the same for
