@@ -46,16 +46,14 @@ const minTokenBytes = 16
 func (k *checker) admin(a Admin) {
 	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
 		if !ValidRoleSubject(name) {
-			k.fail("admin.roles", "invalid entry %q: use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME; "+
-				"the role of a token is set in admin.tokens", name)
+			k.fail("admin.roles", "invalid entry %q: use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME", name)
 		}
 	}
 	k.oidc(a)
 	seen := map[Secret]bool{}
 	for _, t := range a.Tokens {
 		if !slices.Contains([]string{"monitor", "operator", "admin"}, t.Role) {
-			k.fail("admin.tokens", "token %q needs a role: add the line 'role: monitor', 'role: operator' or 'role: admin' to it; "+
-				"admin.roles does not apply to tokens", t.Name)
+			k.fail("admin.tokens", "token %q needs a role: monitor, operator or admin", t.Name)
 		}
 		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })
 		if len(t.Secret) < minTokenBytes || unprintable {

@@ -186,11 +186,6 @@ func (d decoder) refuseReference(key string, n ast.Node) bool {
 }
 
 func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
-	if advice := RemovedSetting(parent + key); advice != "" {
-		d.redact = true // a URL may hold a password
-		d.failAt(n, "%s%s: %s", parent, key, advice)
-		return
-	}
 	if len(d.errs) >= maxAdvisedErrors {
 		d.redact = true
 		d.failAt(n, "unknown key")

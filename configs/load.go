@@ -26,7 +26,7 @@ type Loaded struct {
 	//   - imported settings that are not supported
 	//   - BROKER_* variables that are not settings
 	//
-	// An unknown BROKER_* variable is not an error, because it may be meant for another program.
+	// Most unknown BROKER_* variables are not errors, because they may be meant for another program; see strictPrefixes.
 	Warnings []string
 	// EmptyFile reports whether Sources.File had no bytes, as it does for a moment while a program overwrites it.
 	EmptyFile bool
@@ -152,8 +152,6 @@ func (b *builder) set(key, value, origin string) {
 	f, ok := findField(b.fields, key)
 	b.out.Config.setValueFile(key, "")
 	switch {
-	case RemovedSetting(key) != "":
-		b.fail("%s: %s: %s", origin, key, RemovedSetting(key))
 	case !ok:
 		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
 	case f.isFlat():
@@ -227,40 +225,57 @@ func (b *builder) environ(environ []string) {
 			b.setFromFile(f, path)
 		}
 	}
-	b.warnUnknownVariables(vars)
+	b.reportUnknownVariables(vars)
 }
 
-// warnUnknownVariables warns about the environment variables in vars, which belong to no setting.
-func (b *builder) warnUnknownVariables(vars map[string]string) {
-	var names []string
-	// byFlag supplies "did you mean" hints when a user guesses a variable's name from a flag. For example, a user who
-	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_STORAGE_IN_MEMORY.
-	byFlag := map[string]string{}
-	for _, f := range b.fields {
-		names = append(names, strings.TrimPrefix(f.Env, EnvPrefix))
-		if f.Flag != "" {
-			byFlag[EnvPrefix+strings.ToUpper(strings.ReplaceAll(f.Flag, "-", "_"))] = f.Env
-		}
-	}
+// strictPrefixes start the variables that must be settings. If one of them were ignored, a misspelled name could start the
+// broker with an empty store, or outside its cluster.
+var strictPrefixes = []string{EnvPrefix + "NODE_", EnvPrefix + "STORAGE_", EnvPrefix + "CLUSTER_"}
 
+func isStrict(variable string) bool {
+	return slices.ContainsFunc(strictPrefixes, func(prefix string) bool { return strings.HasPrefix(variable, prefix) })
+}
+
+// reportUnknownVariables refuses or warns about the environment variables in vars, which belong to no setting. It never
+// quotes a value, which may be a secret.
+func (b *builder) reportUnknownVariables(vars map[string]string) {
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		if isServiceLink(name, vars) {
 			continue
 		}
-		if advice := RemovedSetting(strings.TrimPrefix(name, EnvPrefix)); advice != "" {
-			b.fail("environment: %s: %s", name, advice)
-			continue
-		}
-		meant := byFlag[name]
-		if near := Nearest(strings.TrimPrefix(name, EnvPrefix), names); meant == "" && near != "" {
-			meant = EnvPrefix + near
-		}
-		if meant != "" {
+		strict := isStrict(name)
+		meant := b.intendedVariable(name)
+		switch {
+		case strict && meant != "":
+			b.fail("environment: %s is not a setting; did you mean %s?", name, meant)
+		case strict:
+			b.fail("environment: %s is not a setting; correct its name or unset it", name)
+		case meant != "":
 			b.warn("%s is not a setting; did you mean %s?", name, meant)
-		} else {
+		default:
 			b.warn("%s is not a setting and is ignored", name)
 		}
 	}
+}
+
+// intendedVariable returns the variable that an unknown name probably stands for, or "".
+func (b *builder) intendedVariable(name string) string {
+	name = strings.TrimPrefix(name, EnvPrefix)
+	_, withoutSection, _ := strings.Cut(name, "_")
+	var names []string
+	for _, f := range b.fields {
+		// A user who knows --memory may try BROKER_MEMORY or BROKER_NODE_MEMORY for BROKER_STORAGE_IN_MEMORY.
+		flag := strings.ToUpper(strings.ReplaceAll(f.Flag, "-", "_"))
+		inOtherSection := flag == withoutSection && isStrict(EnvPrefix+name) && isStrict(f.Env)
+		if flag != "" && (flag == name || inOtherSection) {
+			return f.Env
+		}
+		names = append(names, strings.TrimPrefix(f.Env, EnvPrefix))
+	}
+	if near := Nearest(name, names); near != "" {
+		return EnvPrefix + near
+	}
+	return ""
 }
 
 // isServiceLink reports whether Kubernetes has set the named variable. For a service such as "broker-admin", it sets

@@ -230,17 +230,36 @@ func TestUnknownVariablesWarn(t *testing.T) {
 	l := load(t, configs.Sources{Environ: []string{
 		"BROKER_SERVICE_HOST=10.0.0.1", "BROKER_PORT=tcp://10.0.0.1:9324", // Kubernetes sets these for a service named broker
 		"BROKER_ADMIN_SERVICE_HOST=10.0.0.2", "BROKER_ADMIN_SERVICE_PORT_HTTP=80", "BROKER_ADMIN_PORT_80_TCP_PROTO=tcp",
-		"BROKER_STORAGE_SNYC=never",
+		"BROKER_CLUSTER_SERVICE_HOST=10.0.0.3", "BROKER_CLUSTER_SERVICE_PORT=1883", "BROKER_CLUSTER_SERVICE_PORT_MQTT=1883",
+		"BROKER_CLUSTER_PORT=tcp://10.0.0.3:1883", "BROKER_CLUSTER_PORT_1883_TCP_ADDR=10.0.0.3",
+		"BROKER_NODE_X_SERVICE_HOST=10.0.0.4", "BROKER_NODE_X_PORT_1883_TCP=tcp://10.0.0.4:1883",
+		"BROKER_SQS_LISTNE=:1", "BROKER_URL=amqp://celery",
 		"BROKER_MEMORY=true", "BROKER_FOO=1", "BROKER_FOO_PORT=1",
 	}})
 	want := []string{
 		"BROKER_FOO is not a setting and is ignored",
 		"BROKER_FOO_PORT is not a setting and is ignored",
 		"BROKER_MEMORY is not a setting; did you mean BROKER_STORAGE_IN_MEMORY?", // a name wrongly guessed from the --memory flag
-		"BROKER_STORAGE_SNYC is not a setting; did you mean BROKER_STORAGE_SYNC?",
+		"BROKER_SQS_LISTNE is not a setting; did you mean BROKER_SQS_LISTEN?",
+		"BROKER_URL is not a setting and is ignored",
 	}
 	if !slices.Equal(l.Warnings, want) {
 		t.Errorf("warnings are %q, want %q", l.Warnings, want)
+	}
+}
+
+func TestUnknownVariablesThatMayLocateDataAreRefused(t *testing.T) {
+	for name, advice := range map[string]string{
+		"BROKER_STORAGE_SNYC":          "did you mean BROKER_STORAGE_SYNC?",
+		"BROKER_STORAGE_DIRR_FILE":     "did you mean BROKER_STORAGE_DIR?",
+		"BROKER_NODE_DATA":             "did you mean BROKER_STORAGE_DIR?",
+		"BROKER_NODE_MEMORY":           "did you mean BROKER_STORAGE_IN_MEMORY?",
+		"BROKER_CLUSTER_NODE":          "did you mean BROKER_NODE_NAME?",
+		"BROKER_CLUSTER_POSTGRES":      "",
+		"BROKER_CLUSTER_POSTGRES_FILE": "",
+		"BROKER_CLUSTER_PORT":          "", // Kubernetes would also set BROKER_CLUSTER_SERVICE_HOST
+	} {
+		wantLoadError(t, configs.Sources{Environ: []string{name + "=x"}}, name+" is not a setting; "+advice)
 	}
 }
 

@@ -200,9 +200,9 @@ func TestOnlyOneServiceStoresTheLog(t *testing.T) {
 	}
 }
 
-func TestSettingsOfAnExternalNATSClusterNameTheAlternatives(t *testing.T) {
-	const value = "nats://user:hunter2@a:4222"
-	for _, name := range []string{"nats", "nats_user_file", "nats_system_user_file", "allow_unsynced_log"} {
+func TestValuesOfUnknownSettingsAreNotShown(t *testing.T) {
+	const value = "user=app password=hunter2"
+	for _, name := range []string{"postgres", "mysql_file", "databse_url"} {
 		file := filepath.Join(t.TempDir(), "broker.yaml")
 		if err := os.WriteFile(file, []byte("cluster:\n  "+name+": "+value+"\n"), 0o600); err != nil {
 			t.Fatal(err)
@@ -213,8 +213,8 @@ func TestSettingsOfAnExternalNATSClusterNameTheAlternatives(t *testing.T) {
 			{Environ: []string{"BROKER_CLUSTER_" + strings.ToUpper(name) + "=" + value}},
 		} {
 			_, err := configs.Load(sources)
-			if text := fmt.Sprint(err); !strings.Contains(text, "run three nodes") || strings.Contains(text, "hunter2") {
-				t.Errorf("loading %+v returned %v, want the alternatives and not the value", sources, err)
+			if text := fmt.Sprint(err); err == nil || strings.Contains(text, "hunter2") {
+				t.Errorf("loading %+v returned %v, want an error without the value", sources, err)
 			}
 		}
 	}

@@ -125,9 +125,6 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	if found == nil {
 		return err
 	}
-	if advice := configs.RemovedSetting(found[1]); advice != "" {
-		return fmt.Errorf("%w; %s", err, advice)
-	}
 	var names []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if !f.Hidden {
