@@ -157,7 +157,7 @@ func TestSpansFollowTheMessagingConventions(t *testing.T) {
 			t.Errorf("unexpected %s span %v", operation, s)
 		}
 		for key, want := range map[string]string{
-			"messaging.system": "leasemq", "messaging.system.name": "leasemq", "messaging.operation.name": operation,
+			"messaging.system.name": "leasemq", "messaging.operation.name": operation,
 			"messaging.operation.type": operation, "messaging.destination.name": "orders", "messaging.message.id": id,
 			"messaging.message.body.size": "5", "messaging.client.id": "sensor\uFFFD", "network.protocol.name": "mqtt",
 		} {

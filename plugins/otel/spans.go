@@ -87,7 +87,6 @@ func describe(
 ) {
 	attributes := append(make([]attribute.KeyValue, 0, 10),
 		semconv.MessagingSystemNameKey.String(system),
-		attribute.String("messaging.system", system), // the name in earlier versions of the conventions
 		semconv.MessagingOperationName(operation), semconv.MessagingOperationTypeKey.String(operation),
 		semconv.MessagingMessageID(id.String()), semconv.MessagingMessageBodySize(bodyBytes),
 	)
