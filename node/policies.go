@@ -100,7 +100,7 @@ func (d *destinationPolicies) usableLocked() settings.Policies {
 	return d.compiled
 }
 
-// applyWithheld gives the engine the settings that had to wait for an upgrade.
+// applyWithheld gives the engine the settings that had to wait until the store's format could be raised.
 func (d *destinationPolicies) applyWithheld() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// upgradePollInterval is how long declared settings may stay without effect after the last node has been upgraded.
+// upgradePollInterval is how long declared settings may stay without effect after the store's format can be raised.
 const upgradePollInterval = time.Second
 
 // needsFormat reports whether a policy has a setting that requires core.Engine.RequireFormat. Even a value that turns the
@@ -24,8 +24,8 @@ func entryNeedsFormat(e definitions.Entry) bool {
 	return needsFormat(list[0])
 }
 
-// finishUpgrade applies the declared settings that were refused for an upgrade, once it is complete. It runs until ctx is
-// canceled.
+// finishUpgrade applies the declared settings that need store format 8, once no queue from v0.1.0 has a name that the format
+// reserves. It runs until ctx is canceled.
 func (t *term) finishUpgrade(ctx context.Context) {
 	n := t.node
 	for wait.Tick(ctx.Done(), upgradePollInterval) {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -32,7 +33,12 @@ type network struct {
 func newNetwork(o *Options, id *identity.Identity, members *membership) *network {
 	accepts := func(node, directoryID string) bool {
 		holder := recovery.FindMember(members.meta.get().Log, node).ID
-		return holder == "" || holder == directoryID
+		if holder != "" && holder != directoryID {
+			return false
+		}
+		return !slices.ContainsFunc(members.gossip.Members(), func(p gossip.Member) bool {
+			return p.Node.Name == node && p.OriginalID() == directoryID && isOutdated(p)
+		})
 	}
 	return &network{opts: o, logger: loglimit.New(o.Logger), members: members, transport: transport.New(transport.Options{
 		Identity: id, Log: o.logName(), ID: members.meta.get().ID, Accepts: accepts, Logger: o.Logger,
@@ -77,6 +83,7 @@ func (n *network) updateNodes() {
 	if mesh == nil {
 		return
 	}
+	n.transport.CloseRefused() // gossip may have found that a connected node is outdated
 	addresses := map[string]string{}
 	for _, m := range n.members.nodes() {
 		fallback := m.State == gossip.Dead && addresses[m.Node.Name] == ""

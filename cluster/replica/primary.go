@@ -66,8 +66,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	}
 	term, err := r.opts.Host.OpenTerm(ctx, core.Options{
 		Committer: lease, Boot: lease.Boot(), LeaseValid: lease.Held, ConfirmLease: lease.Confirm,
-		AsyncCommit: r.opts.async(), CommitDelay: commitDelay, Wall: r.clocks.wall, CheckUpgraded: r.members.checkUpgraded,
-		CheckDialects: r.members.checkDialects,
+		AsyncCommit: r.opts.async(), CommitDelay: commitDelay, Wall: r.clocks.wall, CheckDialects: r.members.checkDialects,
 	})
 	if err != nil {
 		return ignoreCanceled(ctx, err)

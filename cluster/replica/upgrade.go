@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -8,18 +9,82 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/internal/wait"
 )
 
-// checkUpgraded implements core.Options.CheckUpgraded. It relies on gossip rather than on the nodes' statuses, because gossip
-// covers all shards, and knows every node of a new cluster before the first primary is elected.
-func (m *membership) checkUpgraded() error {
-	return checkFeature(peers.Format8, slices.Concat(m.brokers(), m.meta.get().logMembers()), m.currentMembers())
+func supports(p gossip.Member, f peers.Feature) bool {
+	return slices.Contains(p.Node.Features, string(f))
 }
 
-// checkDialects implements core.Options.CheckDialects. It requires no node to be running, because nothing records that the
-// upgrade has ended, and any later outage of a node would then refuse schedules.
+// isOutdated reports whether p is running, and lacks store format 8. No connection to such a node is allowed.
+func isOutdated(p gossip.Member) bool { return p.State == gossip.Alive && !supports(p, peers.Format8) }
+
+// outdatedProblems returns a problem for each outdated node among the members.
+func outdatedProblems(members []gossip.Member) (problems []string) {
+	for _, p := range members {
+		if isOutdated(p) {
+			problems = append(problems, "node "+p.Node.Name+" is refused, because it runs v0.1.0: "+
+				"upgrade the cluster to v0.2.0 first, or stop all nodes and then upgrade them")
+		}
+	}
+	return problems
+}
+
+// runsOutdatedCluster reports whether a node of the given shard would start beside a cluster that still runs v0.1.0. That is
+// so if an outdated node is the primary of any shard, or if at least half of this shard's running nodes are outdated. A shard
+// whose primary is not outdated has only stray nodes, which must not keep the others from starting.
+func runsOutdatedCluster(members []gossip.Member, shard int) bool {
+	running := 0
+	outdated := 0
+	outdatedPrimary := false
+	for _, p := range members {
+		if p.State != gossip.Alive {
+			continue
+		}
+		primary := p.Node.PrimaryEpoch > 0
+		if primary && isOutdated(p) {
+			outdatedPrimary = true
+		}
+		if p.Node.Shard != shard {
+			continue
+		}
+		running++
+		if isOutdated(p) {
+			outdated++
+		} else if primary {
+			return false
+		}
+	}
+	halfOutdated := outdated > 0 && 2*outdated >= running
+	return outdatedPrimary || halfOutdated
+}
+
+// awaitOutdatedNodes waits until this node would no longer start beside a cluster that runs v0.1.0. Call it before opening the
+// store or the log, so that the node can still return to its earlier binary.
+func (r *Replica) awaitOutdatedNodes(ctx context.Context) error {
+	defer r.activity.Store("")
+	wait.For(r.members.gossip.SeedsTried(), discoveryTimeout)
+	for logged := ""; ; {
+		members := r.members.currentMembers()
+		if !runsOutdatedCluster(members, r.opts.Shard) {
+			return nil
+		}
+		if reason := outdatedProblems(members)[0]; reason != logged {
+			r.logger.Error("cannot join the cluster", "reason", reason)
+			r.activity.Store(reason)
+			logged = reason
+		}
+		if err := wait.Sleep(ctx, retryInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// checkDialects implements core.Options.CheckDialects. It relies on gossip, which covers all shards. It requires no node to be
+// running, because nothing records that the upgrade has ended, and any later outage of a node would then refuse schedules.
 func (m *membership) checkDialects() error {
-	return checkFeature(peers.CronDialects, nil, m.currentMembers())
+	readsNoSchedules := func(p gossip.Member) bool { return !supports(p, peers.Format8) }
+	return checkFeature(peers.CronDialects, slices.DeleteFunc(m.currentMembers(), readsNoSchedules))
 }
 
 // currentMembers returns the nodes of all shards that gossip knows, except those that have been removed.
@@ -31,24 +96,19 @@ func (m *membership) currentMembers() []gossip.Member {
 	})
 }
 
-// checkFeature returns an error that names the nodes that may lack f. The required nodes must be running, because they
-// could return with any version. Other members count as they were last seen.
-func checkFeature(f peers.Feature, required []string, members []gossip.Member) error {
+// checkFeature returns an error that names the members that may lack f. Those that are down count as they were last seen.
+func checkFeature(f peers.Feature, members []gossip.Member) error {
 	const down, old = " is down", " runs an earlier version"
 	obstacles := map[string]string{}
-	for _, name := range required {
-		obstacles[name] = down
-	}
-	supports := func(p gossip.Member) bool { return slices.Contains(p.Node.Features, string(f)) }
 	for _, p := range members {
-		if p.State != gossip.Alive && !supports(p) {
+		if p.State != gossip.Alive && !supports(p, f) {
 			obstacles[p.Node.Name] = down
 		}
 	}
 	for _, p := range members {
 		switch name := p.Node.Name; {
 		case p.State != gossip.Alive:
-		case !supports(p):
+		case !supports(p, f):
 			obstacles[name] = old
 		case obstacles[name] == down:
 			delete(obstacles, name)

@@ -55,7 +55,7 @@ type hello struct {
 	Suspended    string // why the sender must not be used; empty if it may be
 	Origin       string // see DefinitionStore
 	MayBeForeign bool
-	Format8      bool // the sender knows the fields that needsFormat8 looks for; set only in the response
+	Format8      bool // the sender reads store format 8, which every shard requires; set only in the response
 	Revision     revision
 }
 

@@ -121,6 +121,9 @@ func (s *inbound) Handle(r *link.Request) error {
 	if s.router.foreign(s.origin()) && r.Op != link.Op(conflictsMethod) {
 		return errForeignShard // this shard's origin may have changed since the link opened
 	}
+	if s.router.peers.outdated(s.peer.Remote().Shard) {
+		return errOutdatedShard // a caller's own hello does not say which formats it reads
+	}
 	if handle := s.router.handlers[r.Op]; handle != nil {
 		return handle(s, r)
 	}

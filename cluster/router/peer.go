@@ -45,6 +45,7 @@ type peer struct {
 	key       atomic.Pointer[message.ReceiptKey]
 	tried     atomic.Bool          // an attempt to connect has ended
 	foreign   atomic.Bool          // the latest attempt ended with errForeignShard
+	outdated  atomic.Bool          // the latest attempt ended with errOutdatedShard
 	suspended atomic.Pointer[conn] // the link, if the shard is suspended; current is then nil
 
 	mu      sync.Mutex
@@ -128,6 +129,9 @@ func (ps *peerSet) unavailable(shard int) error {
 		}
 		if p.foreign.Load() {
 			return fmt.Errorf("%w: %w", unavailable(shard), errForeignShard)
+		}
+		if p.outdated.Load() {
+			return fmt.Errorf("%w: %w", unavailable(shard), errOutdatedShard)
 		}
 	}
 	return unavailable(shard)
@@ -230,6 +234,9 @@ func (p *peer) run() {
 		if foreign := errors.Is(err, errForeignShard); !p.foreign.Swap(foreign) && foreign {
 			r.log.Warn("refusing shard", "shard", p.shard, "reason", err)
 		}
+		if outdated := errors.Is(err, errOutdatedShard); !p.outdated.Swap(outdated) && outdated {
+			r.log.Error("refusing shard", "shard", p.shard, "reason", err)
+		}
 		p.tried.Store(true)
 		r.peers.changed.broadcast()
 		switch {
@@ -301,6 +308,10 @@ func (p *peer) dial() (*conn, error) {
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
+	}
+	if !k.hello.Format8 {
+		k.link.Close()
+		return nil, errOutdatedShard
 	}
 	return k, nil
 }

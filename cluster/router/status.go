@@ -103,6 +103,8 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 		case r.refuses(s.Shard) && s.State != Retired:
 			s.Problems = []string{fmt.Sprintf("shard %d does not call shard %d: %v%s",
 				r.shard, s.Shard, errForeignShard, r.hold.note(s.Shard))}
+		case r.peers.outdated(s.Shard) && s.State != Retired:
+			s.Problems = []string{fmt.Sprintf("shard %d is refused, because %v", s.Shard, errOutdatedShard)}
 		case s.State == Draining:
 			s.Problems = []string{fmt.Sprintf("shard %d does not respond, "+
 				"and cannot finish draining until it returns%s", s.Shard, r.hold.note(s.Shard))}

@@ -1,11 +1,10 @@
 package router
 
 import (
-	"encoding/json"
+	"errors"
 	"fmt"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/settings"
 )
 
 // A revision tells another shard what this one understands. Add one if a shard must treat those of the previous release
@@ -20,12 +19,19 @@ const (
 	currentRevision = revisionJobs
 )
 
+// errOutdatedShard refuses a shard that lacks store format 8. It would ignore some conditions of a filter, and delete too much.
+var errOutdatedShard = errors.New("it runs v0.1.0: upgrade it to v0.2.0, or stop all nodes and then upgrade them")
+
+// outdated reports whether the latest attempt to connect to a shard ended with errOutdatedShard.
+func (ps *peerSet) outdated(shard int) bool {
+	p := ps.all()[shard]
+	return p != nil && p.outdated.Load()
+}
+
 // checkUnderstood returns core.ErrUpgradePending if the shard would ignore or misread a part of a call's argument, which
 // is given by its address.
 func (k *conn) checkUnderstood(argument any) error {
-	lacksFormat8 := !k.hello.Format8 && needsFormat8(argument)
-	lacksEscapes := k.hello.Revision < revisionEscapes && matchesLooseText(argument)
-	if lacksFormat8 || lacksEscapes {
+	if k.hello.Revision < revisionEscapes && matchesLooseText(argument) {
 		return fmt.Errorf("%w: shard %d runs an earlier version", core.ErrUpgradePending, k.shard)
 	}
 	return nil
@@ -70,23 +76,4 @@ func (s *inbound) completeCall(argument any) {
 			}
 		}
 	}
-}
-
-// needsFormat8 reports whether the argument of a call, given by its address, uses a field that v0.1.0 would ignore.
-func needsFormat8(argument any) bool {
-	usesNewSetting := func(c *settings.QueueConfig) bool { return c.History != 0 || c.DeliveryRate != "" }
-	switch in := argument.(type) {
-	case *searchCall:
-		return in.Options.Filter.NeedsFormat8()
-	case *core.MoveOptions:
-		return in.Filter.NeedsFormat8()
-	case *runMoveCall:
-		return in.Task.Filter.NeedsFormat8()
-	case *declareCall:
-		return usesNewSetting(&in.Config)
-	case *configureCall:
-		var after settings.QueueConfig
-		return json.Unmarshal(in.After, &after) == nil && usesNewSetting(&after)
-	}
-	return false
 }

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,13 +29,6 @@ func configFlag(t *testing.T, content string) []string {
 	path := filepath.Join(t.TempDir(), "broker.yaml")
 	must(t, os.WriteFile(path, []byte(content), 0o600))
 	return []string{"--config", path}
-}
-
-// runWith runs a command of the given binary against the admin API at the address.
-func runWith(t *testing.T, binary, admin string, args ...string) (string, error) {
-	defer t.Setenv(harness.BrokerVariable, os.Getenv(harness.BrokerVariable))
-	t.Setenv(harness.BrokerVariable, binary)
-	return runBroker(t, append(args, "--admin", "http://"+admin)...)
 }
 
 // checkRate returns an error unless the queue exists, and has the delivery rate exactly if want is set.
@@ -78,8 +70,8 @@ func TestNewClusterUsesFormat8AtOnce(t *testing.T) {
 // formatUpgrade upgrades from format7Revision to the binary under test.
 type formatUpgrade struct{ old, current string }
 
-// TestUpgradeToFormat8 checks that the settings of format 8 are refused until every node has been upgraded, that a
-// rollback works until they are used, and that the old version then refuses the data.
+// TestUpgradeToFormat8 checks that the binary under test does not run beside nodes that lack format 8, that it takes over their
+// data once they have stopped, and that the old version refuses the data after the format has been raised.
 func TestUpgradeToFormat8(t *testing.T) {
 	requireSoak(t)
 	if !filepath.IsAbs(os.Getenv("LEASEMQ_UPGRADE_FROM")) {
@@ -93,35 +85,29 @@ func TestUpgradeToFormat8(t *testing.T) {
 	t.Run("shards", u.testShards)
 }
 
-// requireRefused requires that no request can add a setting of format 8, and that the errors contain the reason.
-func (u formatUpgrade) requireRefused(t *testing.T, admin, reason string) {
-	t.Helper()
-	_, err := runWith(t, u.current, admin, "queue", "create", "plain")
-	must(t, err)
-	for _, args := range [][]string{
-		{"queue", "create", "new", "--delivery-rate", "1/s"},
-		{"queue", "set", "plain", "--delivery-rate", "1/s"},
-	} {
-		if out, err := runWith(t, u.current, admin, args...); err == nil || !strings.Contains(out, reason) {
-			t.Fatalf("%q: got the error %v and the output %q, want a refusal because %s", args, err, out, reason)
+// requireWaits restarts a node with the new binary, and requires that it does not join.
+func (u formatUpgrade) requireWaits(m *member) {
+	m.t.Helper()
+	m.stop()
+	m.binary = u.current
+	m.launch()
+	retry(m.t, "wait for the refusal", func() error {
+		log := m.process.Log.String()
+		if !strings.Contains(log, "cannot join the cluster") || !strings.Contains(log, "to v0.2.0 first") {
+			return fmt.Errorf("node %s has logged:\n%s", m.name, log)
 		}
-	}
+		return nil
+	})
 }
 
-// requirePoliciesRefused is like requireRefused for policies.
-func (u formatUpgrade) requirePoliciesRefused(t *testing.T, admin, reason string) {
-	t.Helper()
-	imported := filepath.Join(t.TempDir(), "definitions.json")
-	must(t, os.WriteFile(imported,
-		[]byte(`{"version": 1, "policies": [{"name": "p", "match": "p", "settings": {"history": "1d"}}]}`), 0o600))
-	for _, args := range [][]string{
-		{"policy", "set", "p", "--match", "p", "--history", "1d"},
-		{"definitions", "import", imported, "--yes"},
-		append([]string{"definitions", "apply", "--yes"}, configFlag(t, limitedPolicy)...),
-	} {
-		if out, err := runWith(t, u.current, admin, args...); err == nil || !strings.Contains(out, reason) {
-			t.Fatalf("%q: got the error %v and the output %q, want a refusal because %s", args, err, out, reason)
-		}
+// restartAll stops the nodes, and then starts them with the new binary.
+func (u formatUpgrade) restartAll(members ...*member) {
+	for _, m := range members {
+		m.stop()
+	}
+	for _, m := range members {
+		m.binary = u.current
+		m.start()
 	}
 }
 
@@ -181,127 +167,79 @@ func (u formatUpgrade) testStandalone(t *testing.T) {
 }
 
 func (u formatUpgrade) testEmbedded(t *testing.T) {
-	tc := startCluster(t, "--cluster-trim-after", "3s")
+	tc := startCluster(t)
 	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs)
-	config := configFlag(t, limitedQueue)
-	upgrade := func(m *member) {
-		t.Helper()
-		m.args = append(m.args, config...)
-		restartWith(m, u.current)
-		// The cluster is not healthy while only one broker declares the queue.
-		retry(t, "wait for readiness", func() error { return m.adminRequest(http.MethodGet, "/readyz", statusTimeout, nil) })
-		backlog.write(20)
+	retry(t, "wait for a healthy cluster", tc.health)
+	backlog.write(20)
+	u.requireWaits(tc.b)
+	restartWith(tc.b, u.old) // its log has not been converted
+	retry(t, "wait for a healthy cluster", tc.health)
+	backlog.write(20)
+
+	// The witness keeps running the old version, which must not stop the others.
+	tc.b.stop()
+	tc.a.stop()
+	for _, m := range []*member{tc.a, tc.b} {
+		m.args = append(m.args, configFlag(t, limitedQueue)...)
+		m.binary = u.current
+		m.start()
 	}
-
+	retry(t, "wait for the declared setting", func() error { return checkRate(tc.a, "limited.fifo", "5/s", true) })
+	backlog.write(20)
+	out, _ := runBroker(t, "cluster", "status", "--admin", "http://"+tc.a.admin)
+	if !strings.Contains(out, "node w is refused, because it runs v0.1.0") {
+		t.Errorf("the status does not name the old node:\n%s", out)
+	}
+	restartWith(tc.w, u.current)
 	retry(t, "wait for a healthy cluster", tc.health)
-	restartWith(tc.b, u.current)
-	retry(t, "wait for a healthy cluster", tc.health)
-	tc.b.stop()
-	tc.b.binary = u.old
-	tc.b.requireStartFails("in format 4") // the embedded log is converted at once, so this node cannot be rolled back
-	tc.b.binary = u.current
-	tc.b.start()
-	upgrade(tc.b)
-	tc.makePrimary(tc.b)
-	retry(t, "wait for the declared queue", func() error { return checkRate(tc.b, "limited.fifo", "5/s", false) })
-	const reason = "node a runs an earlier version, node w runs an earlier version"
-	u.requireRefused(t, tc.b.admin, reason)
-	u.requirePoliciesRefused(t, tc.b.admin, reason)
-	forceSnapshot(t, tc.b, tc.a, false)
-	backup := filepath.Join(t.TempDir(), "backup.tar")
-	_, err := runWith(t, u.current, tc.b.admin, "backup", "download", backup)
-	must(t, err)
-	_, err = runBroker(t, "restore", backup, "--data", t.TempDir(), "--node", "a") // with the old version
-	must(t, err)
-	upgrade(tc.a)
-	tc.w.stop()
-	u.requireRefused(t, tc.b.admin, "node w ")
-	tc.w.binary = u.current
-	tc.w.start()
-	retry(t, "wait for the declared setting", func() error { return checkRate(tc.b, "limited.fifo", "5/s", true) })
-	retry(t, "wait for a healthy cluster", tc.health)
-	tc.verifyReplicas(tc.a)
-
-	tc.b.stop()
-	retry(t, "use a new setting while a node is down", func() error {
-		_, err := runWith(t, u.current, tc.a.admin, "policy", "set", "p", "--match", "p", "--history", "1d")
-		return err
-	})
 	backlog.requireNoLoss()
-	tc.b.args = tc.b.args[:len(tc.b.args)-len(config)]
-	u.requireNoRollback(tc.b)
 }
 
 func (u formatUpgrade) testDatabase(t *testing.T) {
 	p := postgres().startPair(t)
-	restart := func(m *member, binary string) {
-		t.Helper()
-		restartWith(m, binary)
-		retry(t, "wait for a healthy cluster", p.health)
-		p.makePrimary(m)
-		p.ledger.write(20)
-	}
-	restart(p.b, u.current)
-	u.requireRefused(t, p.b.admin, "node a runs an earlier version")
-	restart(p.a, u.current)
-	restart(p.b, u.old)
-	restart(p.b, u.current)
-	_, err := runWith(t, u.current, p.b.admin, "queue", "set", "plain", "--delivery-rate", "1/s")
-	must(t, err)
-	p.verifyReplicas(p.b)
+	p.ledger.write(20)
+	u.requireWaits(p.b)
+	u.restartAll(p.a, p.b)
+	retry(t, "wait for a healthy cluster", p.health)
+	p.makePrimary(p.b)
+	p.ledger.write(20)
+	p.b.args = append(p.b.args, configFlag(t, limitedQueue)...)
 	p.a.stop()
-	u.requireNoRollback(p.a)
+	restartWith(p.b, u.current)
+	retry(t, "wait for the declared setting", func() error { return checkRate(p.b, "limited.fifo", "5/s", true) })
 
-	// Without a store, the old version replays the log, and must stop where the format was raised.
-	must(t, os.RemoveAll(p.a.dataDir()))
+	// The old version must stop where the log raises the format.
+	p.a.binary = u.old
 	p.a.requireStartFails("unsupported change version 4")
+	p.a.args = append(p.a.args, configFlag(t, limitedQueue)...)
 	p.a.binary = u.current
 	p.a.start()
 	retry(t, "wait for a healthy cluster", p.health)
-	p.makePrimary(p.a)
-	must(t, checkRate(p.a, "plain", "1/s", true))
 	p.ledger.requireNoLoss()
 }
 
 func (u formatUpgrade) testShards(t *testing.T) {
-	c := harness.StartShards(t, 2, "--set", "policies=[{match: far, shards: [1]}]")
+	c := harness.StartShards(t, 2)
 	home, other := adoptShard(t, c.Shards[0]), adoptShard(t, c.Shards[1])
-	upgrade := func(tc *testCluster, m *member) {
-		t.Helper()
-		restartWith(m, u.current)
-		retry(t, "wait for a healthy shard", tc.health)
-	}
-	awaitQueue := func(m *member, name string) {
-		t.Helper()
-		retry(t, "create a queue", func() error {
-			_, err := runWith(t, u.current, m.admin, "queue", "create", name)
-			return err
-		})
-	}
+	u.requireWaits(other.b)
+	u.restartAll(slices.Concat(home.members(), other.members())...)
+	retry(t, "wait for a healthy shard", home.health)
+	retry(t, "wait for a healthy shard", other.health)
 
-	upgrade(other, other.b)
-	other.makePrimary(other.b)
-	awaitQueue(other.b, "plain")
-	u.requireRefused(t, other.b.admin, "shard 0 runs an earlier version")
-	requireTimesRefused := func(m *member, queue string) {
-		t.Helper()
-		// A request that is relayed to the admin API of the old version fails there.
-		reason := regexp.MustCompile("runs an earlier version|unknown object member name at /filter/until")
-		for _, command := range [][]string{{"search"}, {"rm-message", "--yes"}} {
-			args := slices.Concat([]string{"queue"}, command, []string{queue, "--until", "2020-01-01T00:00:00Z"})
-			if out, err := runWith(t, u.current, m.admin, args...); err == nil || !reason.MatchString(out) {
-				t.Fatalf("%q: got the error %v and the output %q, want a refusal because %s", args, err, out, reason)
-			}
+	// A whole shard of the old version is refused.
+	for _, m := range other.members() {
+		m.stop()
+		must(t, os.RemoveAll(m.dataDir()))
+	}
+	for _, m := range other.members() {
+		m.binary = u.old
+		m.start()
+	}
+	retry(t, "wait for the refusal", func() error {
+		out, _ := runBroker(t, "shard", "ls", "--admin", "http://"+home.a.admin)
+		if !strings.Contains(out, "shard 1 is refused, because it runs v0.1.0") {
+			return fmt.Errorf("the shards are:\n%s", out)
 		}
-	}
-	requireTimesRefused(other.b, "plain")
-
-	other.makePrimary(other.a)
-	for _, m := range home.members() {
-		upgrade(home, m)
-	}
-	awaitQueue(home.a, "far")
-	requireTimesRefused(home.a, "far")
-	u.requireRefused(t, home.a.admin, "node a1 runs an earlier version")
-	u.requirePoliciesRefused(t, home.a.admin, "node a1 runs an earlier version")
+		return nil
+	})
 }

@@ -182,9 +182,12 @@ func TestTransactionStoresASchedule(t *testing.T) {
 }
 
 func TestFewRepetitionsWorkWhereSchedulesDoNot(t *testing.T) {
-	upgrading := func(o *core.Options) { o.CheckUpgraded = func() error { return errors.New("a node is old") } }
-	s := newShards(t, 2, upgrading)
-	for shard, refusal := range []string{"a node is old", "shard 0"} {
+	s := newShards(t, 2)
+	const reserved = "$history/old" // only v0.1.0 allowed this name, which keeps the store from being upgraded
+	owner := s.Shard(0).Engine.Client(core.Principal{OwnedPrefixes: []string{reserved}})
+	_, _, err := owner.Declare(t.Context(), reserved, settings.QueueConfig{})
+	must(t, err)
+	for shard, refusal := range []string{reserved, "shard 0"} {
 		c, q := s.jms(shard, wire.ConnectionInfo{}), openwiretest.Queue(fmt.Sprint("q", shard))
 		c.consume(q, "")
 		wantText(t, c.Request(c.message(q, "m", "AMQ_SCHEDULED_REPEAT:11", "AMQ_SCHEDULED_PERIOD:5")), refusal)

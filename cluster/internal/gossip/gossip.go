@@ -44,6 +44,7 @@ type Gossip struct {
 	loops   sync.WaitGroup
 	updated chan struct{} // signals changed metadata; capacity 1
 	urgent  chan struct{} // signals that this node has become a primary; capacity 1
+	tried   chan struct{} // see SeedsTried
 
 	senders  sync.WaitGroup // goroutines that send requests or handle them
 	handlers atomic.Int32   // number of requests being handled
@@ -76,7 +77,7 @@ func Start(o Options) (*Gossip, error) {
 	}
 	g := &Gossip{
 		o: o, timing: o.timing(), log: o.Logger,
-		updated: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
+		updated: make(chan struct{}, 1), urgent: make(chan struct{}, 1), tried: make(chan struct{}),
 		members: make(map[string]Member), changed: make(chan struct{}),
 		reached: make(map[string]bool), calls: make(map[string]chan []byte),
 	}
@@ -317,13 +318,16 @@ func (g *Gossip) pushToOtherShards() {
 // To recover from network partitions, it keeps contacting the seeds at a slow rate after joining. Gossip alone would
 // not recover, because nodes stop gossiping with peers that they have declared dead.
 func (g *Gossip) join() {
+	markTried := sync.OnceFunc(func() { close(g.tried) })
 	if len(g.o.Seeds) == 0 {
+		markTried()
 		return
 	}
 	pause := g.timing.retryMin
 	var warnAt time.Time // zero while a seed is reachable
 	for {
 		reached, err := g.joinOnce()
+		markTried()
 		if reached > 0 {
 			warnAt = time.Time{}
 		} else if warnAt.IsZero() {
@@ -351,6 +355,10 @@ func (g *Gossip) join() {
 		}
 	}
 }
+
+// SeedsTried returns a channel that is closed once every seed has been tried. The members then include those that the
+// responding seeds know.
+func (g *Gossip) SeedsTried() <-chan struct{} { return g.tried }
 
 // joinOnce tries every address of every seed. It returns how many addresses it reached, and any errors.
 func (g *Gossip) joinOnce() (reached int, err error) {

@@ -51,7 +51,7 @@ type Options struct {
 	Identity *identity.Identity
 	Log      string // name of the shard's log, without spaces; it must be the same on both sides
 	ID       string // identifies this node's data directory
-	// Accepts reports whether the data directory with the given ID may use a node's name. It must not block.
+	// Accepts reports whether the data directory with the given ID may connect under a node's name. It must not block.
 	Accepts func(node, id string) bool
 	Logger  *slog.Logger
 }
@@ -188,7 +188,7 @@ func (t *Transport) register(c *Conn, log string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.o.Accepts(c.Node, c.id) {
-		return fmt.Errorf("the name %s belongs to another data directory", c.Node)
+		return fmt.Errorf("the name %s belongs to another data directory, or its node runs too old a release", c.Node)
 	}
 	t.conns[c] = struct{}{}
 	return nil
