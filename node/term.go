@@ -152,9 +152,9 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) error 
 			return err
 		}
 		t.others.Go(func(ctx context.Context) { t.serveDefinitions(ctx, ln) })
-		t.others.Go(t.finishUpgrade)
 	}
 
+	t.others.Go(t.finishUpgrade)
 	t.others.Go(t.reviewDeclarations)
 	t.others.Go(n.retryRetirements)
 	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {
