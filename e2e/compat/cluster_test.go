@@ -144,6 +144,8 @@ func (b backend) freeze(t *testing.T, folder string) {
 	fillWorker(t, primary.Node)
 	fillUserKey(t, primary.Node)
 	fillSchedules(t, primary.Node)
+	fillJobs(t, primary.Node)
+	fillHistoryGap(t, primary.Node)
 	shard.Kill()
 
 	dir := t.TempDir()

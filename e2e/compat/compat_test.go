@@ -36,9 +36,9 @@ type facts struct {
 }
 
 // currentEdition rises whenever TestFreeze stores more, so that new checks can skip the files of earlier releases. Edition 1
-// adds the data of fillGroups and fillSite, edition 2 that of fillWorker and fillUserKey, and edition 3 that of fillHistory
-// and fillSchedules.
-const currentEdition = 3
+// adds the data of fillGroups and fillSite, edition 2 that of fillWorker and fillUserKey, edition 3 that of fillHistory
+// and fillSchedules, and edition 4 that of fillJobs and fillHistoryGap.
+const currentEdition = 4
 
 // interimFolder holds the files of commits between releases. The basic tier skips them.
 const interimFolder = "interim"
@@ -126,6 +126,10 @@ func verify(t *testing.T, n *harness.Node, f *facts) {
 	if f.Edition >= 3 {
 		verifyHistory(t, n)
 		verifySchedules(t, n)
+	}
+	if f.Edition >= 4 {
+		verifyHistoryGap(t, n)
+		verifyJobs(t, n)
 	}
 	verifyMetrics(t, n, f)
 }

@@ -57,6 +57,8 @@ func freezeStandalone(t *testing.T, folder string) {
 	fillWorker(t, n)
 	fillUserKey(t, n)
 	fillSchedules(t, n)
+	fillJobs(t, n)
+	fillHistoryGap(t, n)
 	f.Metrics = scrape(t, n)
 	n.Kill()
 	pack(t, data, filepath.Join(folder, "data.zip"))

@@ -45,3 +45,37 @@ func verifySchedules(t *testing.T, n *harness.Node) {
 		contains(t, list, want)
 	}
 }
+
+// fillHistoryGap stores a history whose only entry was purged.
+func fillHistoryGap(t *testing.T, n *harness.Node) {
+	harness.CLI(t, n, "queue", "create", "purged", "--history", "7d")
+	harness.CLI(t, n, "pub", "purged", "gone")
+	sqs := harness.DialSQS(t, n)
+	check(t, sqs.Delete(queueURL("purged"), receive(t, sqs, "purged", 1, "gone")[0].ReceiptHandle))
+	harness.CLI(t, n, "queue", "purge", "purged", "--history", "--yes")
+}
+
+func verifyHistoryGap(t *testing.T, n *harness.Node) {
+	contains(t, harness.CLI(t, n, "queue", "replay", "purged", "--from", "2000-01-01T00:00:00Z", "--dry-run"), "erased or purged")
+}
+
+// fillJobs stores a delayed job, and a schedule in ActiveMQ's dialect.
+func fillJobs(t *testing.T, n *harness.Node) {
+	c := harness.DialSTOMP(t, n.STOMP)
+	c.Must(t, "SEND", "once", "destination", "/queue/reminders", "persistent", "true", "AMQ_SCHEDULED_DELAY", "86400000")
+	c.Must(t, "SEND", "quarterly", "destination", "/queue/reminders", "persistent", "true", "AMQ_SCHEDULED_CRON", "0 0 1 */3 *")
+}
+
+// verifyJobs cancels the anonymous clients' jobs. That would fail if the sender of the delayed one were unknown.
+func verifyJobs(t *testing.T, n *harness.Node) {
+	list := harness.CLI(t, n, "schedule", "ls", "-o", "json")
+	contains(t, list, `"crontab"`)
+	contains(t, list, `"activemq"`)
+	delayed := func() string {
+		return harness.DialSQS(t, n).Attributes(t, queueURL("reminders"))["ApproximateNumberOfMessagesDelayed"]
+	}
+	equal(t, delayed(), "1")
+	harness.DialSTOMP(t, n.STOMP).Must(t, "SEND", "",
+		"destination", "/topic/ActiveMQ.Scheduler.Management", "AMQ_SCHEDULER_ACTION", "REMOVEALL")
+	equal(t, delayed(), "0")
+}

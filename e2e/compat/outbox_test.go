@@ -69,3 +69,24 @@ func verifyOutbox(t *testing.T, dir string) {
 	check(t, err)
 	equal(t, endpoint.Next(t, "Notification").Message, "new")
 }
+
+// createWebhookOwner stores a webhook that an operator has subscribed.
+func createWebhookOwner(t *testing.T, dir string) {
+	check(t, os.Rename(newStore(t), dir))
+	n, endpoint := startWithEndpoint(t, dir, http.StatusOK)
+	addUser(t, n, "ann", "--role", "admin")
+	runAsAnn(t, n, "sns", "create", "hooks")
+	runAsAnn(t, n, "sns", "subscribe", "hooks", endpoint.URL)
+	endpoint.Next(t, "SubscriptionConfirmation")
+	equal(t, n.Stop(), 0)
+}
+
+func verifyWebhookOwner(t *testing.T, dir string) {
+	n, _ := startWithEndpoint(t, dir, http.StatusOK)
+	contains(t, runAsAnn(t, n, "sns", "ls", "hooks", "-o", "json"), `"operator": "ann"`)
+}
+
+func runAsAnn(t *testing.T, n *harness.Node, args ...string) string {
+	t.Helper()
+	return harness.CLI(t, n, append(args, "--admin-user", "ann", "--password-file", secretFile(t, password))...)
+}

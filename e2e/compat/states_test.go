@@ -40,6 +40,9 @@ func states() map[string]state {
 		"retained-quota": {createRetainedQuota, verifyRetainedQuota},
 		"outbox":         {createOutbox, verifyOutbox},
 		"mqtt-bridge":    {createMQTTBridge, verifyMQTTBridge},
+		"declarations":   {createDeclarations, verifyDeclarations},
+		"removed-users":  {createRemovedUsers, verifyRemovedUsers},
+		"webhook-owner":  {createWebhookOwner, verifyWebhookOwner},
 	}
 }
 

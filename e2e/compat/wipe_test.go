@@ -58,6 +58,8 @@ func (b backend) verifyWipe(t *testing.T) {
 	fillUserKey(t, primary.Node)
 	fillHistory(t, primary.Node)
 	fillSchedules(t, primary.Node)
+	fillJobs(t, primary.Node)
+	fillHistoryGap(t, primary.Node)
 	verify(t, wipe(t, shard).Node, &f)
 }
 
