@@ -91,7 +91,7 @@ func (r *modelRun) opPublish(t *rapid.T) {
 	for i := range p.Messages {
 		m := &p.Messages[i]
 		m.ID = core.NewMessageID()
-		m.Delay = min(m.Delay, 0) // remove any delay; topic_schedule_test.go tests delayed publishes
+		m.Delay = min(m.Delay, 0) // remove any delay; topic_delay_test.go tests delayed publishes
 		if n := rapid.SampledFrom([]int{0, 0, 511, 512, 512, 1500}).Draw(t, "body bytes"); len(m.Body) < n {
 			m.Body = append(m.Body, bytes.Repeat([]byte("."), n-len(m.Body))...)
 		}

@@ -12,7 +12,7 @@ package core
 //	}
 //	return c.engine.stats(name)
 //
-// Permits come from the authorize functions in client_auth.go, and from [Client.unchecked]. A new method also needs
+// Permits come from the authorize functions in access_check.go, and from [Client.unchecked]. A new method also needs
 // an entry in cluster/router/permissions_test.go.
 type permit struct {
 	client *Client
