@@ -107,7 +107,7 @@ func (e *Engine) replaceUsersAndSchedules(
 	defer e.ReauthorizeStored()
 	errs := e.replaceUsers(ctx, replace)
 	for _, user := range users {
-		for _, base := range []string{repeatQueue, scheduleQueue} {
+		for _, base := range []string{scheduleQueue, delayedPublishQueue} {
 			if err := e.replaceSenders(ctx, userQueueName(base, user), replace); !errors.Is(err, ErrNoQueue) {
 				errs = errors.Join(errs, err)
 			}

@@ -201,13 +201,13 @@ func (s *stoppedScan) visitDelayed(ctx context.Context) error {
 	ofRemovedUser := make(map[string]bool) // by queue
 	for user, removed := range s.change.Removed {
 		if removed {
+			ofRemovedUser[userQueueName(delayedPublishQueue, user)] = true
 			ofRemovedUser[userQueueName(scheduleQueue, user)] = true
-			ofRemovedUser[userQueueName(repeatQueue, user)] = true
 		}
 	}
 	var queues []string
 	err := e.store.Names(settings.ScheduledPrefix, "", func(name string, _ QID) bool {
-		ofScheduler := strings.HasPrefix(name, scheduleQueue) || isRepeatQueue(name)
+		ofScheduler := strings.HasPrefix(name, delayedPublishQueue) || holdsSchedules(name)
 		if ofScheduler && (ofRemovedUser[name] || s.change.ACL != e.users.ACL()) {
 			queues = append(queues, name)
 		}
@@ -228,7 +228,7 @@ func (s *stoppedScan) visitDelayed(ctx context.Context) error {
 // visitScheduleQueue reads one user's delayed topic messages or schedules, up to the first one that the change would stop.
 func (s *stoppedScan) visitScheduleQueue(ctx context.Context, name string) (err error) {
 	for page := (SearchPage{More: true}); page.More; {
-		page, err = s.engine.search(ctx, name, SearchOptions{After: page.Next, Limit: scheduleBatch, Browse: true})
+		page, err = s.engine.search(ctx, name, SearchOptions{After: page.Next, Limit: schedulerBatch, Browse: true})
 		if err != nil {
 			return err
 		}
@@ -237,7 +237,7 @@ func (s *stoppedScan) visitScheduleQueue(ctx context.Context, name string) (err 
 				s.found.Add(fmt.Sprintf("schedules in queue %.200q (user %.100q)", name, stored.by.Name))
 				return nil
 			}
-			p := s.engine.schedule.decode(&page.Messages[i].Stored)
+			p := s.engine.scheduler.decodeDelayedPublish(&page.Messages[i].Stored)
 			if p == nil || p.by.principal.Broker || checkDue(p) != nil {
 				continue
 			}

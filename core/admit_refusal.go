@@ -15,7 +15,7 @@ func (c *Client) refuseCopy(queue string, cause error) error {
 	c.engine.discards.WarnFull(queue)
 	err := describeRefusedCopy(queue, cause)
 	names := &c.engine.names
-	holdsOwnMessages := isScheduleQueue(queue) && !strings.HasPrefix(queue, copyQueueBase)
+	holdsOwnMessages := isSchedulerQueue(queue) && !strings.HasPrefix(queue, copyQueueBase)
 	namesOthers := errors.Is(cause, ErrQuota) || names.reservedQueue(queue) || names.consumesVirtualTopic(queue)
 	if c.principal.Broker || holdsOwnMessages || !namesOthers {
 		return err
@@ -26,11 +26,11 @@ func (c *Client) refuseCopy(queue string, cause error) error {
 func describeRefusedCopy(queue string, cause error) error {
 	shareUsed := errors.Is(cause, ErrQuota)
 	switch {
-	case isScheduleQueue(queue) && shareUsed:
+	case isSchedulerQueue(queue) && shareUsed:
 		return fmt.Errorf("no room for schedules, delayed topic messages or copies: %w", cause)
-	case isRepeatQueue(queue):
+	case holdsSchedules(queue):
 		return fmt.Errorf("%w: schedules have filled the queue %q; remove some", ErrQuota, queue)
-	case isScheduleQueue(queue):
+	case isSchedulerQueue(queue):
 		return fmt.Errorf("%w: delayed topic messages or copies have filled the queue %q", ErrQuota, queue)
 	case shareUsed:
 		return fmt.Errorf("queue %q: %w%.0w", queue, cause, ErrCopyRefused) // %.0w omits "queue is full"

@@ -70,7 +70,7 @@ func (c *Client) OnAdvance(f AdvanceFunc) (stop func()) {
 // holdsReceives reports whether receives from q must wait for the end of an advance. Otherwise a message could be delivered
 // and time out within one advance, before its consumer has seen it. The controls may be nil.
 func (c *Controls) holdsReceives(q *queue) bool {
-	return c != nil && c.advance.holding.Load() && !isScheduleQueue(q.name)
+	return c != nil && c.advance.holding.Load() && !isSchedulerQueue(q.name)
 }
 
 // Advance moves the broker's time forward, as if d had passed while no client received anything. It stops at each deadline on
@@ -225,7 +225,7 @@ func (a *advancer) finishDue(ctx context.Context) (next int64, _ error) {
 			return 0, err
 		}
 		next = a.finishFrontends(ctx, now)
-		busy := e.schedule.isBusy()
+		busy := e.scheduler.isBusy()
 		e.seq.Flush()
 		for _, q := range e.queues.all() {
 			at, working := q.tickIfDue(now)
@@ -275,7 +275,7 @@ func (q *queue) tickIfDue(now int64) (next int64, working bool) {
 		return 0, false
 	}
 	next = q.timerAt
-	working = q.task != nil
+	working = q.maintenance != nil
 	q.mu.Unlock()
 	if next != 0 && next <= now {
 		q.tick()

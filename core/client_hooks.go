@@ -475,7 +475,7 @@ func (c *Client) tracePublish(to Target, batch []Message) ([]Message, publishTra
 // receives of delayed topic messages.
 func (c *Client) callDeliveryTracers(queue string, deliveries []Delivery) {
 	e := c.engine
-	if isScheduleQueue(queue) {
+	if isSchedulerQueue(queue) {
 		return
 	}
 	if e.names.reservedQueue(queue) {

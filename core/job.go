@@ -143,7 +143,7 @@ func (c *Client) ownsJob(j *jobEntry) bool { return !j.unattributed && j.user ==
 
 // seesJob reports whether c may list a job. The names of temporary and internal destinations are secrets.
 func (c *Client) seesJob(j *jobEntry) bool {
-	if j.holder == namedRepeatQueue {
+	if j.holder == namedScheduleQueue {
 		return false
 	}
 	to := j.target()
@@ -165,18 +165,18 @@ func (c *Client) removeJobs(ctx context.Context, delayed, schedules string, sele
 		}
 		return r.add(ctx, j)
 	}
-	repeatQueues := map[string]bool{}
+	scheduleQueues := map[string]bool{}
 	err := e.jobs.walk(ctx, delayed, removeSelected)
 	if err == nil {
 		err = e.jobs.walk(ctx, schedules, func(j *jobEntry) error {
-			if j.holder != namedRepeatQueue && selects(j) {
-				repeatQueues[j.holder] = true
+			if j.holder != namedScheduleQueue && selects(j) {
+				scheduleQueues[j.holder] = true
 			}
 			return nil
 		})
 	}
 	// Each run of a schedule replaces its record, so read those again while none can run.
-	for holder := range repeatQueues {
+	for holder := range scheduleQueues {
 		if err == nil {
 			err = e.jobs.walkPaused(ctx, holder, schedules, removeSelected, flush)
 		}
@@ -211,11 +211,11 @@ func (r *jobRemoval) add(ctx context.Context, j *jobEntry) error {
 		r.refusal = errForeignJob
 		return nil
 	}
-	if isRepeatQueue(j.holder) {
+	if holdsSchedules(j.holder) {
 		schedule, _, _ := decodeSchedule(s)
 		e.noteRun(j.holder, &schedule, nil)
 	}
-	if err := j.deleteIn(r.tx); err != nil || len(r.tx.ops) < scheduleBatch {
+	if err := j.deleteIn(r.tx); err != nil || len(r.tx.ops) < schedulerBatch {
 		return err
 	}
 	return r.flush(ctx)
@@ -231,7 +231,7 @@ func (j *jobEntry) deleteIn(tx *Tx) error {
 		return err
 	}
 	receipt := Receipt{Queue: holder.ID, Ref: j.ref}
-	if isScheduleQueue(j.holder) {
+	if isSchedulerQueue(j.holder) {
 		receipt.Receives = math.MaxUint32 // newer than the scheduler's own receipt, if it is retrying the job
 	}
 	deletion := Settlement{Receipt: receipt, Action: SettleDelete, Cause: "the job was removed"}
@@ -276,7 +276,7 @@ func (x *jobIndex) beginAction(ctx context.Context) error {
 func (x *jobIndex) walkPaused(
 	ctx context.Context, holder, prefix string, visit func(*jobEntry) error, finish func() error,
 ) error {
-	err := x.engine.schedule.pausedAndStored(ctx, holder, func() error {
+	err := x.engine.scheduler.pausedAndStored(ctx, holder, func() error {
 		err := x.walk(ctx, prefix, func(j *jobEntry) error {
 			if j.holder != holder {
 				return nil
@@ -320,7 +320,7 @@ func (x *jobIndex) earliest(ctx context.Context, after *jobEntry, selects func(*
 // visit calls f with the job of a record, if that is pending.
 func (x *jobIndex) visit(ctx context.Context, j *jobEntry, f func(Job) error) error {
 	s, err := x.pending(j)
-	if s == nil && err == nil && isRepeatQueue(j.holder) { // a run may have replaced the record
+	if s == nil && err == nil && holdsSchedules(j.holder) { // a run may have replaced the record
 		err = x.walkPaused(ctx, j.holder, schedulePrefix(j.id), func(next *jobEntry) (err error) {
 			if s == nil && next.ref.Seq > j.ref.Seq && next.target() == j.target() {
 				if s, err = x.pending(next); s != nil {
@@ -338,11 +338,11 @@ func (x *jobIndex) visit(ctx context.Context, j *jobEntry, f func(Job) error) er
 	}
 	to := j.target()
 	job := Job{Schedule: Schedule{Name: j.id, Queue: to.Queue, Topic: to.Topic}, Message: republished(s)}
-	if isRepeatQueue(j.holder) {
+	if holdsSchedules(j.holder) {
 		schedule, m, _ := decodeSchedule(s)
 		job = Job{Schedule: schedule.Schedule, Message: m}
-	} else if isScheduleQueue(j.holder) {
-		job.Message = x.engine.schedule.decode(s).Messages[0]
+	} else if isSchedulerQueue(j.holder) {
+		job.Message = x.engine.scheduler.decodeDelayedPublish(s).Messages[0]
 	}
 	job.Message.Delay = time.Duration(j.due()-s.EnqueuedAt) * time.Millisecond
 	return f(job)

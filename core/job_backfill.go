@@ -64,7 +64,7 @@ func (x *jobIndex) indexSchedules(ctx context.Context) error {
 		return e.life.CheckServing()
 	}
 	aliases := map[string]string{}
-	if err := x.backfillQueues(ctx, repeatQueue, aliases); err != nil {
+	if err := x.backfillQueues(ctx, scheduleQueue, aliases); err != nil {
 		return err
 	}
 	x.aliases.Store(&aliases)
@@ -83,7 +83,7 @@ func (x *jobIndex) backfillQueues(ctx context.Context, prefix string, aliases ma
 func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, aliases map[string]string) error {
 	e := x.engine
 	from := uint64(e.clock.Now())
-	if isScheduleQueue(holder) {
+	if isSchedulerQueue(holder) {
 		from = 0
 	}
 	queueDelay := sync.OnceValue(func() time.Duration {
@@ -97,8 +97,8 @@ func (x *jobIndex) backfillQueue(ctx context.Context, holder string, qid QID, al
 		if message.Decode(rec, &s) != nil {
 			return true // a damaged message cannot be delivered either
 		}
-		isCopy := len(s.Topic) > 0 && !isScheduleQueue(holder) // its job ended when the topic got the message
-		if !isRepeatQueue(holder) && (isCopy || !s.SentAsJob(int64(due), queueDelay())) {
+		isCopy := len(s.Topic) > 0 && !isSchedulerQueue(holder) // its job ended when the topic got the message
+		if !holdsSchedules(holder) && (isCopy || !s.SentAsJob(int64(due), queueDelay())) {
 			return true
 		}
 		j := x.describe(holder, &s)

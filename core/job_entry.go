@@ -39,14 +39,14 @@ func schedulePrefix(id string) string { return scheduleRecordPrefix + id + "\x00
 func (j *jobEntry) due() int64 { return int64(j.ref.Place.N) }
 
 func (j *jobEntry) target() Target {
-	if isScheduleQueue(j.holder) {
+	if isSchedulerQueue(j.holder) {
 		return Target{Queue: j.queue, Topic: j.topic}
 	}
 	return Target{Queue: j.holder}
 }
 
 func (j *jobEntry) appendName(b []byte) []byte {
-	if isRepeatQueue(j.holder) {
+	if holdsSchedules(j.holder) {
 		b = append(b, scheduleRecordPrefix...)
 	} else {
 		b = append(b, delayedRecordPrefix...)
@@ -107,7 +107,7 @@ func readJobEntry(store change.RecordReader, holder, id string, seq Seq) (*jobEn
 
 // jobIDOf returns the job ID that a message in the named queue has if it is a job.
 func jobIDOf(holder string, s *Stored) string {
-	if isRepeatQueue(holder) {
+	if holdsSchedules(holder) {
 		schedule, _, _ := decodeSchedule(s)
 		return schedule.JobID()
 	}

@@ -74,7 +74,7 @@ func markImportedJobs(pending []pendingMessage, queueDelay time.Duration) {
 
 // describe returns the record for a job in the named queue, without its place.
 func (x *jobIndex) describe(holder string, s *Stored) *jobEntry {
-	if isRepeatQueue(holder) {
+	if holdsSchedules(holder) {
 		schedule, _, ok := decodeSchedule(s)
 		if !ok {
 			return nil
@@ -83,10 +83,10 @@ func (x *jobIndex) describe(holder string, s *Stored) *jobEntry {
 		return &jobEntry{id: schedule.JobID(), queue: schedule.Queue, topic: schedule.Topic, user: user.Name}
 	}
 	j := &jobEntry{id: jobIDOf(holder, s), unattributed: true}
-	if !isScheduleQueue(holder) {
+	if !isSchedulerQueue(holder) {
 		return j
 	}
-	p := x.engine.schedule.decode(s)
+	p := x.engine.scheduler.decodeDelayedPublish(s)
 	if p == nil {
 		return nil
 	}
@@ -126,7 +126,7 @@ func (x *jobIndex) walkFrom(ctx context.Context, prefix, id string, visit func(*
 // an ordinary queue has run as soon as it is due.
 func (x *jobIndex) pending(j *jobEntry) (*Stored, error) {
 	e := x.engine
-	if !isScheduleQueue(j.holder) && j.due() <= e.clock.Now() {
+	if !isSchedulerQueue(j.holder) && j.due() <= e.clock.Now() {
 		return nil, nil
 	}
 	if qid, err := e.store.QueueID(j.holder); err != nil || qid != j.ref.QID { // a purged message is stored a while longer
@@ -163,7 +163,7 @@ func (x *jobIndex) renameSenders(ctx context.Context, newNames map[string]string
 	}
 	var puts []change.Edit
 	err := x.walk(ctx, delayedRecordPrefix, func(j *jobEntry) error {
-		if name, ok := newNames[j.user]; ok && !isScheduleQueue(j.holder) {
+		if name, ok := newNames[j.user]; ok && !isSchedulerQueue(j.holder) {
 			renamed(j.user)
 			j.user = name
 			puts = append(puts, j.put())

@@ -3,7 +3,7 @@ package core
 import "testing"
 
 func FuzzDecodeJobEntry(f *testing.F) {
-	seed := (&jobEntry{id: "ID:1", holder: scheduleQueue, topic: "t", user: "ann", ref: Ref{QID: 1, Seq: 2}}).put()
+	seed := (&jobEntry{id: "ID:1", holder: delayedPublishQueue, topic: "t", user: "ann", ref: Ref{QID: 1, Seq: 2}}).put()
 	f.Add(string(seed.Key), seed.Value)
 	f.Fuzz(func(t *testing.T, name string, value []byte) {
 		j, err := decodeJobEntry(name, value)

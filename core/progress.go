@@ -44,7 +44,7 @@ func (q *queue) countSettlementLocked(d *decision, le *lanes.Lease, now int64) {
 		q.flowLocked(now).Fail(flow.Rejected, le.Receiver)
 	case SettleRelease, SettleUnseen:
 		// The only consumer of a schedule queue is the broker, which reports its own failures.
-		if !isScheduleQueue(q.name) && !d.injected {
+		if !isSchedulerQueue(q.name) && !d.injected {
 			q.flowLocked(now).Fail(flow.Returned, le.Receiver)
 		}
 	case SettleExtend:

@@ -118,7 +118,7 @@ func (q *queue) mayDeactivateLocked() bool {
 	inHistory := q.historyOf != "" || q.history.Load() != nil
 	special := q.lanes.FIFO() || q.pace != nil || q.publishers != nil || q.readErr != nil || inHistory
 	empty := q.loaded && q.journal.State.Messages == 0 && q.leases.Len() == 0 && len(q.dedup) == 0
-	busy := q.refs.Load() > 0 || q.task != nil || q.journal.Busy()
+	busy := q.refs.Load() > 0 || q.maintenance != nil || q.journal.Busy()
 	return empty && !special && !busy && !q.lanes.Closed && q.dispatch.AtRest()
 }
 

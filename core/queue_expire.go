@@ -213,7 +213,7 @@ func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
 // so that the sweep does not load all queues at once.
 func (q *queue) expireForSweep() {
 	q.mu.Lock()
-	running := q.task != nil
+	running := q.maintenance != nil
 	t := q.maintenanceLocked()
 	t.expire = true
 	q.mu.Unlock()

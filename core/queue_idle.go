@@ -97,8 +97,8 @@ func (x *idleExpirer) deadline(rec *record.Queue, rule idleRule) int64 {
 	return max(end, x.startedAt+ceilMS(min(rule.after/10, maxIdleGrace)))
 }
 
-// schedule requests a check of the named queue at or before the given time.
-func (x *idleExpirer) schedule(name string, at int64) {
+// planCheck requests a check of the named queue at or before the given time.
+func (x *idleExpirer) planCheck(name string, at int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.checkAt[name] = clock.Earliest(x.checkAt[name], at)
@@ -225,7 +225,7 @@ func (x *idleExpirer) scanQueue(qid QID) {
 			return
 		}
 	}
-	x.schedule(rec.Name, x.deadline(rec, rule))
+	x.planCheck(rec.Name, x.deadline(rec, rule))
 }
 
 // check deletes the named queue if it has expired. It holds the queue lock from the decision until the deletion, so no
@@ -240,7 +240,7 @@ func (x *idleExpirer) check(name string) {
 		if !errors.Is(err, ErrNotPrimary) {
 			e.life.LogError("failed to check idle queue", err, "queue", name)
 		}
-		x.schedule(name, e.clock.Now()+sweepInterval.Milliseconds())
+		x.planCheck(name, e.clock.Now()+sweepInterval.Milliseconds())
 	}
 }
 
@@ -259,17 +259,17 @@ func (x *idleExpirer) expiredLocked(q *queue) bool {
 	case rule.needsStart(q.rec, now), q.use.consumers > 0, q.dispatch.Parked() > 0, q.leases.Held() > 0:
 		q.use.touch(q, nil)
 	case x.deadline(q.rec, rule) > now:
-		q.use.schedule(q, rule)
+		q.use.planCheck(q, rule)
 	case !q.journal.ConfigDurable():
 		// A change to q's settings has not committed yet. It may come from a new subscriber that is waiting for that
 		// commit and is about to use q, so check again later.
-		x.schedule(q.name, now+rule.margin())
+		x.planCheck(q.name, now+rule.margin())
 	case !rule.discard && !q.rec.Config.ForDeadLetters && q.engine.sources.HasSources(q.name):
 		// Keep q, because it is another queue's dead-letter queue. The broker did not create q on demand, and would not
 		// create it again when a message needs it.
-		x.schedule(q.name, now+ceilMS(rule.after))
+		x.planCheck(q.name, now+ceilMS(rule.after))
 	case q.engine.histories.hasEntries(q.name): // deleting the queue would delete its history
-		x.schedule(q.name, now+sweepInterval.Milliseconds())
+		x.planCheck(q.name, now+sweepInterval.Milliseconds())
 	case q.lanes.DiscardsHeld:
 		x.held.Store(true)
 	default:
@@ -317,7 +317,7 @@ func (u *useTracker) touch(q *queue, batch *commit.Batch) {
 		if now := q.engine.clock.Now(); now > q.rec.UsedUntil || rule.needsStart(q.rec, now) {
 			u.store(q, batch, now+rule.margin())
 		}
-		u.schedule(q, rule)
+		u.planCheck(q, rule)
 	}
 }
 
@@ -331,17 +331,17 @@ func (u *useTracker) published(q *queue, batch *commit.Batch) {
 	}
 }
 
-// reschedule schedules a new idle check for q. Call it when the queue's idle expiry settings may have changed.
-func (u *useTracker) reschedule(q *queue) {
+// replanCheck schedules a new idle check for q. Call it when the queue's idle expiry settings may have changed.
+func (u *useTracker) replanCheck(q *queue) {
 	u.scheduled = false
-	u.schedule(q, q.engine.idle.rule(q.rec))
+	u.planCheck(q, q.engine.idle.rule(q.rec))
 }
 
-// schedule makes sure that the idleExpirer has a check pending for q, unless q has subscribers or never expires.
-func (u *useTracker) schedule(q *queue, rule idleRule) {
+// planCheck makes sure that the idleExpirer has a check pending for q, unless q has subscribers or never expires.
+func (u *useTracker) planCheck(q *queue, rule idleRule) {
 	if !u.scheduled && rule.after > 0 && u.consumers == 0 {
 		u.scheduled = true
-		q.engine.idle.schedule(q.name, q.engine.idle.deadline(q.rec, rule))
+		q.engine.idle.planCheck(q.name, q.engine.idle.deadline(q.rec, rule))
 	}
 }
 

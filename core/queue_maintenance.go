@@ -29,11 +29,11 @@ type maintenance struct {
 
 // maintenanceLocked returns the queue's task, starting it if necessary. The caller requests work before it unlocks the queue.
 func (q *queue) maintenanceLocked() *maintenance {
-	if q.task == nil {
-		q.task = &maintenance{q: q, wake: make(chan struct{}, 1), done: make(chan struct{})}
-		q.goLocked(q.task.run)
+	if q.maintenance == nil {
+		q.maintenance = &maintenance{q: q, wake: make(chan struct{}, 1), done: make(chan struct{})}
+		q.goLocked(q.maintenance.run)
 	}
-	return q.task
+	return q.maintenance
 }
 
 // deadLetterLaterLocked hands a job to the queue's task.
@@ -45,10 +45,10 @@ func (q *queue) deadLetterLaterLocked(job *deadLetterJob) {
 
 // lastDeadLetterJobLocked returns the newest unfinished job of the queue's task, or nil.
 func (q *queue) lastDeadLetterJobLocked() *deadLetterJob {
-	if q.task == nil || len(q.task.deadLetters) == 0 {
+	if q.maintenance == nil || len(q.maintenance.deadLetters) == 0 {
 		return nil
 	}
-	return q.task.deadLetters[len(q.task.deadLetters)-1]
+	return q.maintenance.deadLetters[len(q.maintenance.deadLetters)-1]
 }
 
 func (t *maintenance) run() {
@@ -87,10 +87,10 @@ func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 		job = t.deadLetters[0]
 	}
 	if q.engine.life.Stopped() {
-		return nil, false // q.task stays set, so that no other task starts
+		return nil, false // q.maintenance stays set, so that no other task starts
 	}
 	if job == nil && t.scan == nil && !t.trim {
-		q.task = nil
+		q.maintenance = nil
 		return nil, false
 	}
 	return job, true

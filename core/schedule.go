@@ -22,13 +22,13 @@ import (
 // its successor, so a failover can neither repeat nor skip a run.
 
 const (
-	// repeatQueue holds the schedules of anonymous clients, and starts the names of the other queues of schedules; see
+	// scheduleQueue holds the schedules of anonymous clients, and starts the names of the other queues of schedules; see
 	// userQueueName.
-	repeatQueue      = settings.ScheduledPrefix + "repeats"
-	namedRepeatQueue = repeatQueue + "-named" // holds the schedules of operators
-	// repeatAttribute names the system attribute that holds a storedSchedule.
-	repeatAttribute = "schedule"
-	maxSchedules    = 10_000 // per user
+	scheduleQueue      = settings.ScheduledPrefix + "repeats"
+	namedScheduleQueue = scheduleQueue + "-named" // holds the schedules of operators
+	// scheduleAttribute names the system attribute that holds a storedSchedule.
+	scheduleAttribute = "schedule"
+	maxSchedules      = 10_000 // per user
 	// minDeniedGap slows down a schedule whose runs are discarded. Each still writes a successor, which no quota limits.
 	minDeniedGap = time.Second
 
@@ -117,7 +117,7 @@ func (s *storedSchedule) encode(m Message) *Message {
 	m.TTL = 0
 	m.ExpiresAt = 0
 	m.Attributes = s.appendDialect(slices.Clip(m.Attributes))
-	m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: repeatAttribute, Value: b})
+	m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: b})
 	return &m
 }
 
@@ -125,7 +125,7 @@ func (s *storedSchedule) encode(m Message) *Message {
 func decodeSchedule(stored *Stored) (s storedSchedule, m Message, ok bool) {
 	m = republished(stored)
 	last := len(m.Attributes) - 1
-	if last < 0 || m.Attributes[last].Kind != AttributeSystem || m.Attributes[last].Name != repeatAttribute {
+	if last < 0 || m.Attributes[last].Kind != AttributeSystem || m.Attributes[last].Name != scheduleAttribute {
 		return s, m, false
 	}
 	r := change.Reader{Rest: m.Attributes[last].Value}
@@ -188,7 +188,7 @@ func (l *queueOpsList) addSchedule(q *queue, m *Message, op *scheduleOp, now int
 	if op.replaces {
 		d.from = fromSchedule
 	}
-	if m.Job || isRepeatQueue(q.name) {
+	if m.Job || holdsSchedules(q.name) {
 		d.job = q.engine.jobs.describeRecord(q.name, d.rec)
 	}
 	p := l.partFor(q)
@@ -258,10 +258,10 @@ func (c *Client) prepareSchedule(s Schedule, m Message) (_ txOp, trace publishTr
 	if err := checkMessage(new(stored.runOf(m, due)), cfg); err != nil {
 		return txOp{}, trace, err
 	}
-	name := c.repeatQueueName()
+	name := c.scheduleQueueName()
 	l := newOpsList(c)
 	defer l.end()
-	_, err = e.schedule.declare(&l, name, settings.QueueConfig{MaxMessages: maxSchedules, MaxBytes: maxScheduledBytes})
+	_, err = e.scheduler.declare(&l, name, settings.QueueConfig{MaxMessages: maxSchedules, MaxBytes: maxSchedulerQueueBytes})
 	return txOp{queue: name, msg: stored.encode(m), schedule: &scheduleOp{due: due}}, trace, err
 }
 
@@ -333,15 +333,15 @@ func (s *Schedule) topicPublish(m Message) TopicPublish {
 	return TopicPublish{Topic: s.Topic, Messages: []Message{m}, Retain: s.Retain, Unreliable: s.Unreliable, From: s.From}
 }
 
-// repeatQueueName returns the name of the queue that holds the client's own schedules.
-func (c *Client) repeatQueueName() string {
+// scheduleQueueName returns the name of the queue that holds the client's own schedules.
+func (c *Client) scheduleQueueName() string {
 	if c.principal.Broker {
-		return namedRepeatQueue
+		return namedScheduleQueue
 	}
-	return userQueueName(repeatQueue, c.principal.Name)
+	return userQueueName(scheduleQueue, c.principal.Name)
 }
 
-func isRepeatQueue(name string) bool { return strings.HasPrefix(name, repeatQueue) }
+func holdsSchedules(name string) bool { return strings.HasPrefix(name, scheduleQueue) }
 
 // runSchedule is like scheduler.publish for a schedule. The run counts toward the publish rate of the schedule's creator.
 func (s *scheduler) runSchedule(queue string, d *Delivery) error {

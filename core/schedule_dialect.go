@@ -15,7 +15,7 @@ const (
 	DialectActiveMQ = cronexpr.ActiveMQ // as in the header AMQ_SCHEDULED_CRON
 )
 
-// dialectAttribute names the system attribute that holds Schedule.Dialect. It comes before repeatAttribute, so v0.2.0 takes
+// dialectAttribute names the system attribute that holds Schedule.Dialect. It comes before scheduleAttribute, so v0.2.0 takes
 // it for a part of the message, and keeps it from run to run.
 const dialectAttribute = "schedule-dialect"
 

@@ -18,9 +18,9 @@ func (s *Schedule) failureID(holder string) string {
 
 // ScheduleFailure returns why the due run of a schedule is delayed, or "" if it is not.
 func (e *Engine) ScheduleFailure(s NamedSchedule) string {
-	holder := namedRepeatQueue
+	holder := namedScheduleQueue
 	if s.ByClient {
-		holder = userQueueName(repeatQueue, s.User)
+		holder = userQueueName(scheduleQueue, s.User)
 	}
 	if p, found := e.failures.Latest(failures.Schedule, s.failureID(holder)); found {
 		return p.Statement()
@@ -41,7 +41,7 @@ func (e *Engine) noteRun(holder string, s *storedSchedule, err error) {
 		}
 		f.Cause, f.Detail, f.Remedy = s.diagnose(err)
 		f.Cause = "cannot run, because " + f.Cause
-		if holder == namedRepeatQueue {
+		if holder == namedScheduleQueue {
 			f.Remedy += ", or remove the schedule with " + printable.Hint("broker", "schedule", "rm", "--", s.Name)
 		} else {
 			f.Remedy += ", or have its client remove the schedule" // the command removes every user's with that name

@@ -38,7 +38,7 @@ func (c *Client) Schedules(ctx context.Context) (all []NamedSchedule, _ error) {
 // The schedules keep running meanwhile.
 func (c *Client) VisitSchedules(ctx context.Context, from string, visit func(NamedSchedule) (more bool)) error {
 	e := c.engine
-	queues, err := c.repeatQueues(ctx)
+	queues, err := c.scheduleQueues(ctx)
 	if err != nil || len(queues) == 0 {
 		return err
 	}
@@ -76,24 +76,24 @@ func (e *Engine) OperatorSchedule(ctx context.Context, name string) (NamedSchedu
 	if err := e.jobs.indexSchedules(ctx); err != nil {
 		return NamedSchedule{}, err
 	}
-	found, err := e.readSchedules(ctx, namedRepeatQueue, name)
+	found, err := e.readSchedules(ctx, namedScheduleQueue, name)
 	if len(found) == 0 {
 		return NamedSchedule{}, cmp.Or(err, ErrNoSchedule)
 	}
 	return found[0], err
 }
 
-// repeatQueues returns the sorted names of the queues whose schedules c may manage, once the index has those schedules.
-func (c *Client) repeatQueues(ctx context.Context) (queues []string, _ error) {
+// scheduleQueues returns the sorted names of the queues whose schedules c may manage, once the index has those schedules.
+func (c *Client) scheduleQueues(ctx context.Context) (queues []string, _ error) {
 	if err := c.engine.jobs.indexSchedules(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.engine.readBarrier(ctx); err != nil {
 		return nil, err
 	}
-	prefix, all := c.repeatQueueName(), c.principal.Broker && c.principal.Operator
+	prefix, all := c.scheduleQueueName(), c.principal.Broker && c.principal.Operator
 	if all {
-		prefix = repeatQueue
+		prefix = scheduleQueue
 	}
 	err := c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 		if all || name == prefix {
@@ -115,7 +115,7 @@ func (e *Engine) readSchedules(ctx context.Context, queue, id string) (found []N
 	}
 	complete, err := read()
 	if err == nil && !complete {
-		err = e.schedule.pausedAndStored(ctx, queue, func() error {
+		err = e.scheduler.pausedAndStored(ctx, queue, func() error {
 			_, err := read()
 			return err
 		})

@@ -42,7 +42,7 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	if err := c.engine.jobs.indexSchedules(ctx); err != nil {
 		return false, err
 	}
-	err = c.engine.schedule.pausedAndStored(ctx, op.queue, func() error {
+	err = c.engine.scheduler.pausedAndStored(ctx, op.queue, func() error {
 		tx := c.engine.broker.Begin()
 		var current any
 		_, err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(old *foundSchedule) error {
@@ -75,7 +75,7 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 
 // CheckScheduleRoom returns ErrInvalidArgument if operators cannot add that many schedules, or that much to their total size.
 func (e *Engine) CheckScheduleRoom(count int, bytes int64) error {
-	stats, err := e.stats(namedRepeatQueue)
+	stats, err := e.stats(namedScheduleQueue)
 	if err != nil && !errors.Is(err, ErrNoQueue) {
 		return err
 	}
@@ -83,8 +83,8 @@ func (e *Engine) CheckScheduleRoom(count int, bytes int64) error {
 	case count > 0 && total > maxSchedules:
 		return fmt.Errorf("%w: there would be %d named schedules, and the limit is %d",
 			ErrInvalidArgument, total, maxSchedules)
-	case count > 0 && stats.Bytes+bytes > maxScheduledBytes:
-		return fmt.Errorf("%w: the named schedules would exceed %d GiB", ErrInvalidArgument, maxScheduledBytes>>30)
+	case count > 0 && stats.Bytes+bytes > maxSchedulerQueueBytes:
+		return fmt.Errorf("%w: the named schedules would exceed %d GiB", ErrInvalidArgument, maxSchedulerQueueBytes>>30)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (c *Client) RemoveSchedules(ctx context.Context) error {
 // removeSchedules deletes the accepted schedules with the given job ID, or with any if that is empty.
 func (c *Client) removeSchedules(ctx context.Context, id string, accept func(NamedSchedule) bool) error {
 	e := c.engine
-	queues, err := c.repeatQueues(ctx)
+	queues, err := c.scheduleQueues(ctx)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (c *Client) removeSchedules(ctx context.Context, id string, accept func(Nam
 		queues = slices.DeleteFunc(queues, func(queue string) bool { return !holders[queue] })
 	}
 	for _, queue := range queues {
-		err := e.schedule.pausedAndStored(ctx, queue, func() error {
+		err := e.scheduler.pausedAndStored(ctx, queue, func() error {
 			tx := e.broker.Begin()
 			_, err := e.visitSchedules(ctx, queue, id, func(s *foundSchedule) error {
 				if !accept(s.named()) {
@@ -194,18 +194,18 @@ func (s *scheduler) paused(ctx context.Context, queue string, f func() error) er
 	return f()
 }
 
-func (s *scheduler) lockOf(queue string) *scheduleLock {
+func (s *scheduler) lockOf(queue string) *schedulerLock {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.locks[queue] == nil {
-		s.locks[queue] = &scheduleLock{held: make(chan struct{}, 1)}
+		s.locks[queue] = &schedulerLock{held: make(chan struct{}, 1)}
 	}
 	return s.locks[queue]
 }
 
-// scheduleLock is held while the schedules of a queue run or are paused. The scheduler cannot wait for it, because it serves
+// schedulerLock is held while the schedules of a queue run or are paused. The scheduler cannot wait for it, because it serves
 // other queues too. If it has missed a turn, it gets the lock next, so that a series of pauses cannot keep it out.
-type scheduleLock struct {
+type schedulerLock struct {
 	held chan struct{} // holds a value while the lock is taken
 
 	mu         sync.Mutex
@@ -214,7 +214,7 @@ type scheduleLock struct {
 }
 
 // tryAcquire reports whether the scheduler has got the lock.
-func (l *scheduleLock) tryAcquire() bool {
+func (l *schedulerLock) tryAcquire() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.handedOver {
@@ -231,7 +231,7 @@ func (l *scheduleLock) tryAcquire() bool {
 }
 
 // release reports whether it has handed the lock over to the scheduler, which the caller must then wake.
-func (l *scheduleLock) release() bool {
+func (l *schedulerLock) release() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.handedOver = l.wanted

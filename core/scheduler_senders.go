@@ -12,8 +12,8 @@ import (
 // replaceSenders replaces the users of the schedules or delayed messages in one of the scheduler's queues. Each keeps the time
 // at which it is due.
 func (e *Engine) replaceSenders(ctx context.Context, queue string, replace func(access.User) access.User) error {
-	return e.schedule.paused(ctx, queue, func() (err error) {
-		o := SearchOptions{Limit: scheduleBatch, Filter: inspect.Filter{States: inspect.States()}}
+	return e.scheduler.paused(ctx, queue, func() (err error) {
+		o := SearchOptions{Limit: schedulerBatch, Filter: inspect.Filter{States: inspect.States()}}
 		for page := (SearchPage{More: true}); page.More; o.After = page.Next {
 			if err := e.readBarrier(ctx); err != nil { // a search finds only durable messages
 				return err
@@ -70,13 +70,13 @@ func (e *Engine) withSender(stored *Stored, replace func(access.User) access.Use
 		s.by = new(replace(*s.by))
 		return s.encode(m)
 	}
-	p := e.schedule.decode(stored)
+	p := e.scheduler.decodeDelayedPublish(stored)
 	if p == nil || keeps(p.by.User()) {
 		return nil
 	}
 	p.by = e.actAs(replace(*p.by.User()))
 	m := republished(stored)
 	m.Topic = p.Topic
-	m.Attributes[len(m.Attributes)-1] = encodeScheduled(p)
+	m.Attributes[len(m.Attributes)-1] = encodeDelayedPublish(p)
 	return &m
 }

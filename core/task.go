@@ -144,7 +144,7 @@ const (
 	moveTaskPrefix = "move/"
 )
 
-// moveTask is the stored form of a task. Its mutable fields are guarded by moveTable.mu.
+// moveTask is the stored form of a task. Its mutable fields are guarded by taskTable.mu.
 type moveTask struct {
 	MoveTask
 	source QID // Queue.ID of the source
@@ -255,15 +255,15 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	return t, nil
 }
 
-// moveTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
-type moveTable struct {
+// taskTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
+type taskTable struct {
 	mu       sync.Mutex
 	bySource map[QID][]*moveTask // by Queue.ID, oldest first
 	active   map[*moveTask]struct{}
 }
 
 // addLocked appends t to the tasks of its source.
-func (m *moveTable) addLocked(t *moveTask) {
+func (m *taskTable) addLocked(t *moveTask) {
 	if m.bySource == nil {
 		m.bySource = make(map[QID][]*moveTask)
 		m.active = make(map[*moveTask]struct{})
@@ -277,7 +277,7 @@ func (m *moveTable) addLocked(t *moveTask) {
 // beginLocked checks that a new task may start. It fails if the node or the user has too many active tasks.
 //
 // A queue can have one task that moves and one that deletes, and so can its history. Two moves could reorder a FIFO group between them.
-func (m *moveTable) beginLocked(source QID, task *MoveTask, hasShare bool) error {
+func (m *taskTable) beginLocked(source QID, task *MoveTask, hasShare bool) error {
 	for _, t := range m.bySource[source] {
 		if t.State.Active() && t.Delete == task.Delete && t.History == task.History {
 			return ErrMoveActive
@@ -296,7 +296,7 @@ func (m *moveTable) beginLocked(source QID, task *MoveTask, hasShare bool) error
 }
 
 // find returns the task with the given source and ID, or nil.
-func (m *moveTable) find(source QID, id Seq) *moveTask {
+func (m *taskTable) find(source QID, id Seq) *moveTask {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.bySource[source] {
@@ -308,7 +308,7 @@ func (m *moveTable) find(source QID, id Seq) *moveTask {
 }
 
 // trimLocked deletes the oldest finished tasks of a source queue that has more than MoveTasksKept.
-func (m *moveTable) trimLocked(batch *commit.Batch, source QID) {
+func (m *taskTable) trimLocked(batch *commit.Batch, source QID) {
 	tasks := m.bySource[source]
 	for len(tasks) > MoveTasksKept {
 		i := max(0, slices.IndexFunc(tasks, func(t *moveTask) bool { return !t.State.Active() }))
@@ -320,7 +320,7 @@ func (m *moveTable) trimLocked(batch *commit.Batch, source QID) {
 }
 
 // forget stops and deletes all tasks of a source queue that is being deleted.
-func (m *moveTable) forget(batch *commit.Batch, source QID) {
+func (m *taskTable) forget(batch *commit.Batch, source QID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.bySource[source] {
@@ -335,7 +335,7 @@ func (m *moveTable) forget(batch *commit.Batch, source QID) {
 }
 
 // sourceID returns the ID of the named queue, or 0 if it is not the source of a task.
-func (m *moveTable) sourceID(name string) QID {
+func (m *taskTable) sourceID(name string) QID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, tasks := range m.bySource {
@@ -347,7 +347,7 @@ func (m *moveTable) sourceID(name string) QID {
 }
 
 // list returns up to limit tasks of a source queue, newest first.
-func (m *moveTable) list(source QID, limit int) []MoveTask {
+func (m *taskTable) list(source QID, limit int) []MoveTask {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var out []MoveTask
@@ -360,7 +360,7 @@ func (m *moveTable) list(source QID, limit int) []MoveTask {
 
 // update calls edit(t) and stores the modified task. It stores nothing and returns false if the task was deleted or if
 // edit(t) returns false.
-func (m *moveTable) update(batch *commit.Batch, t *moveTask, edit func(t *moveTask) bool) bool {
+func (m *taskTable) update(batch *commit.Batch, t *moveTask, edit func(t *moveTask) bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if t.forgotten {
@@ -384,14 +384,14 @@ func (e *Engine) loadMoves() error {
 	err := e.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
 		var t *moveTask
 		if t, bad = decodeMoveTask(value); bad == nil {
-			e.moves.addLocked(t) // no lock is needed during startup
+			e.tasks.addLocked(t) // no lock is needed during startup
 		}
 		return bad == nil
 	})
 	if err = cmp.Or(err, bad); err != nil {
 		return err
 	}
-	for _, tasks := range e.moves.bySource {
+	for _, tasks := range e.tasks.bySource {
 		for _, t := range tasks {
 			if err := e.redactStoredTask(t); err != nil {
 				return err
@@ -492,9 +492,9 @@ func (q *queue) storeMoveLocked(task *MoveTask, source QID) (*moveTask, *commit.
 		return nil, nil, err
 	}
 	defer e.seq.End()
-	e.moves.mu.Lock()
-	defer e.moves.mu.Unlock()
-	if err := e.moves.beginLocked(source, task, e.hasShare(task.By)); err != nil {
+	e.tasks.mu.Lock()
+	defer e.tasks.mu.Unlock()
+	if err := e.tasks.beginLocked(source, task, e.hasShare(task.By)); err != nil {
 		return nil, nil, err
 	}
 	if task.ID == 0 {
@@ -507,9 +507,9 @@ func (q *queue) storeMoveLocked(task *MoveTask, source QID) (*moveTask, *commit.
 	if t.Delete && t.History {
 		e.bodies.EraseUnused(batch) // the filter cannot find the bodies of entries that have aged out
 	}
-	e.moves.addLocked(t)
+	e.tasks.addLocked(t)
 	batch.Put(t.put())
-	e.moves.trimLocked(batch, source)
+	e.tasks.trimLocked(batch, source)
 	return t, batch.Result(), nil
 }
 
@@ -518,7 +518,7 @@ func (e *Engine) cancelMoveByID(ctx context.Context, c *Client, source string, i
 	var moved int64
 	var done *commit.Result
 	err := e.withQueue(source, func(q *queue) (err error) {
-		t := e.moves.find(q.id, id)
+		t := e.tasks.find(q.id, id)
 		if t == nil {
 			return ErrNoMove
 		}
@@ -539,7 +539,7 @@ func (e *Engine) cancelMove(t *moveTask) (moved int64, done *commit.Result, err 
 		return 0, nil, err
 	}
 	defer e.seq.End()
-	running := e.moves.update(batch, t, func(t *moveTask) bool {
+	running := e.tasks.update(batch, t, func(t *moveTask) bool {
 		if t.State != MoveRunning {
 			return false
 		}
@@ -558,7 +558,7 @@ func (e *Engine) cancelMove(t *moveTask) (moved int64, done *commit.Result, err 
 func (e *Engine) moveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
 	var out []MoveTask
 	err := e.withQueue(source, func(q *queue) error {
-		out = e.moves.list(q.id, limit)
+		out = e.tasks.list(q.id, limit)
 		return nil
 	})
 	if err != nil {

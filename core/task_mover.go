@@ -137,7 +137,7 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 	}
 	defer crash.Guard()
 	var final MoveTask
-	e.moves.update(batch, r.moveTask, func(t *moveTask) bool {
+	e.tasks.update(batch, r.moveTask, func(t *moveTask) bool {
 		if t.State == MoveCancelling {
 			s = MoveCancelled
 			f = MoveFailureNone
@@ -491,7 +491,7 @@ func (r *mover) commitLocked(q *queue, p *movePlan, keepExpired bool) moveStep {
 		q.journal.Snapshot(batch)
 		s.done = batch.Result()
 	}
-	e.moves.update(batch, r.moveTask, advance)
+	e.tasks.update(batch, r.moveTask, advance)
 	e.seq.End()
 	if last != nil {
 		q.prefetchLocked(last) // the lane's stored cursor advances only past messages that were cached

@@ -95,8 +95,8 @@ func (r *mover) sortStep() error {
 
 // report changes the task's counters. The next write stores them.
 func (r *mover) report(edit func(*MoveProgress)) {
-	r.engine.moves.mu.Lock()
-	defer r.engine.moves.mu.Unlock()
+	r.engine.tasks.mu.Lock()
+	defer r.engine.tasks.mu.Unlock()
 	edit(&r.MoveProgress)
 }
 
@@ -277,7 +277,7 @@ func (r *mover) copyLocked(history *queue, entries []replayEntry, candidates []c
 	}
 	progress.Moved = int64(len(copies))
 	s.taken = len(copies)
-	e.moves.update(batch, r.moveTask, func(t *moveTask) bool {
+	e.tasks.update(batch, r.moveTask, func(t *moveTask) bool {
 		t.Add(progress)
 		t.next.Seq = entries[len(entries)-1].sent + 1
 		return true

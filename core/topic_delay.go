@@ -21,25 +21,25 @@ import (
 )
 
 const (
-	// scheduleQueue holds the delayed topic messages of the broker and of anonymous clients until they are due. Each
+	// delayedPublishQueue holds the delayed topic messages of the broker and of anonymous clients until they are due. Each
 	// named user has a queue whose name continues with a slash and the user name. These are ordinary stored queues.
-	scheduleQueue = settings.ScheduledPrefix + "topics"
-	// scheduleAttribute names the system attribute that holds the options of a delayed publish.
-	scheduleAttribute = "scheduled-publish"
+	delayedPublishQueue = settings.ScheduledPrefix + "topics"
+	// delayedPublishAttribute names the system attribute that holds the options of a delayed publish.
+	delayedPublishAttribute = "scheduled-publish"
 
-	scheduleTimeSlice = 10 * time.Millisecond // limits the work on one queue; one message can have thousands of copies
+	schedulerTimeSlice = 10 * time.Millisecond // limits the work on one queue; one message can have thousands of copies
 
 	// Default limits of a user's queue. They apply to anonymous clients only if there is an ACL.
-	maxScheduledMessages = 1_000_000
-	maxScheduledBytes    = 1 << 30
+	maxDelayedPublishes    = 1_000_000
+	maxSchedulerQueueBytes = 1 << 30
 
-	scheduleBatch      = 256
-	scheduleBatchBytes = 4 << 20
-	maxScheduleBackoff = 30 * time.Second
+	schedulerBatch      = 256
+	schedulerBatchBytes = 4 << 20
+	maxSchedulerBackoff = 30 * time.Second
 )
 
-// isScheduleQueue reports whether a queue holds schedules, or topic messages whose copies will be made later.
-func isScheduleQueue(name string) bool { return strings.HasPrefix(name, settings.ScheduledPrefix) }
+// isSchedulerQueue reports whether a queue holds schedules, or topic messages whose copies will be made later.
+func isSchedulerQueue(name string) bool { return strings.HasPrefix(name, settings.ScheduledPrefix) }
 
 // userQueueName returns the name of a user's internal queue. It is the base name for the anonymous user.
 func userQueueName(base, user string) string {
@@ -82,10 +82,10 @@ type scheduler struct {
 	started sync.Once
 	wakeup  chan struct{} // signaled when a queue is added to ready
 
-	mu      sync.Mutex               // no other lock is taken while mu is held
-	ready   map[string]bool          // queues that may have a due message
-	locks   map[string]*scheduleLock // by queue
-	working bool                     // run has taken names from ready, and is not done with them
+	mu      sync.Mutex                // no other lock is taken while mu is held
+	ready   map[string]bool           // queues that may have a due message
+	locks   map[string]*schedulerLock // by queue
+	working bool                      // run has taken names from ready, and is not done with them
 }
 
 func newScheduler(broker *Client, life *lifecycle.State, actAs func(access.User) *Client) *scheduler {
@@ -95,13 +95,13 @@ func newScheduler(broker *Client, life *lifecycle.State, actAs func(access.User)
 		actAs:  actAs,
 		wakeup: make(chan struct{}, 1),
 		ready:  make(map[string]bool),
-		locks:  make(map[string]*scheduleLock),
+		locks:  make(map[string]*schedulerLock),
 	}
 }
 
 // resume starts the scheduler at startup if an earlier run of the engine stored a delayed message or a schedule.
 func (s *scheduler) resume(store change.Index) error {
-	for _, prefix := range []string{scheduleQueue, repeatQueue} {
+	for _, prefix := range []string{delayedPublishQueue, scheduleQueue} {
 		err := store.Names(prefix, "", func(name string, _ QID) bool {
 			s.wake(name)
 			return true
@@ -128,11 +128,11 @@ func (s *scheduler) wake(name string) {
 
 // queue returns the queue for the delayed messages of c, creating it if necessary.
 func (s *scheduler) queue(l *queueOpsList, c *Client) (*queue, error) {
-	name := scheduleQueue
+	name := delayedPublishQueue
 	var cfg settings.QueueConfig
 	if c.HasShare() {
-		cfg.MaxMessages = maxScheduledMessages
-		cfg.MaxBytes = maxScheduledBytes
+		cfg.MaxMessages = maxDelayedPublishes
+		cfg.MaxBytes = maxSchedulerQueueBytes
 		name = userQueueName(name, c.principal.Name)
 	}
 	return s.declare(l, name, cfg)
@@ -160,7 +160,7 @@ func (s *scheduler) hold(l *queueOpsList, parts []queueOps, f *fanout) (_ []queu
 		p := *f.publish
 		d := f.base[i]
 		p.Retain = p.Retain && i == len(f.msgs)-1
-		m.Attributes = append(slices.Clip(m.Attributes), encodeScheduled(&p))
+		m.Attributes = append(slices.Clip(m.Attributes), encodeDelayedPublish(&p))
 		if len(m.Attributes) > message.MaxStoredAttributes {
 			return nil, fmt.Errorf("%w: a message can have at most %d attributes", ErrTooLarge, MaxAttributes)
 		}
@@ -178,9 +178,9 @@ func (s *scheduler) hold(l *queueOpsList, parts []queueOps, f *fanout) (_ []queu
 	return append(parts, delayed), nil // no client or operator can bind that queue, so it is not among the parts yet
 }
 
-// encodeScheduled encodes Retain and Unreliable as bytes, the length-prefixed publisher ID, and the publisher's user
+// encodeDelayedPublish encodes Retain and Unreliable as bytes, the length-prefixed publisher ID, and the publisher's user
 // unless that is the broker. For a forwarded message, the length-prefixed name of the queue that it was sent to follows.
-func encodeScheduled(p *TopicPublish) Attribute {
+func encodeDelayedPublish(p *TopicPublish) Attribute {
 	value := change.AppendString(change.AppendBool(change.AppendBool(nil, p.Retain), p.Unreliable), p.From)
 	if !p.by.principal.Broker && !p.by.ReservedQueue(p.sentTo) { // the ACL does not apply to an internal queue
 		value = cmp.Or(p.by.User(), new(access.User)).Append(value)
@@ -188,17 +188,17 @@ func encodeScheduled(p *TopicPublish) Attribute {
 			value = change.AppendString(value, p.sentTo)
 		}
 	}
-	return Attribute{Kind: AttributeSystem, Name: scheduleAttribute, Value: value}
+	return Attribute{Kind: AttributeSystem, Name: delayedPublishAttribute, Value: value}
 }
 
-// decode rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
+// decodeDelayedPublish rebuilds the original topic publish from a message that scheduler.hold stored. It returns nil if something
 // else put the message in the scheduler's queue.
-func (s *scheduler) decode(stored *Stored) *TopicPublish {
+func (s *scheduler) decodeDelayedPublish(stored *Stored) *TopicPublish {
 	m := republished(stored)
 	m.Delay = Immediately // the message's own delay replaces that of each queue
 	all := m.Attributes
 	last := len(all) - 1
-	if last < 0 || all[last].Kind != AttributeSystem || all[last].Name != scheduleAttribute {
+	if last < 0 || all[last].Kind != AttributeSystem || all[last].Name != delayedPublishAttribute {
 		return nil
 	}
 	m.Attributes = all[:last]
@@ -233,7 +233,7 @@ func checkDue(p *TopicPublish) error {
 }
 
 func (s *scheduler) run() {
-	o := ReceiveOptions{Max: scheduleBatch, MaxBytes: scheduleBatchBytes, Owner: s.client.NewOwner()}
+	o := ReceiveOptions{Max: schedulerBatch, MaxBytes: schedulerBatchBytes, Owner: s.client.NewOwner()}
 	watches := make(map[string]*Watch)
 	held := make(map[string][]Delivery) // by queue, the received messages for which its last time slice did not suffice
 	var warned time.Time
@@ -292,7 +292,7 @@ func (s *scheduler) publishDue(name string, o ReceiveOptions, due []Delivery) (_
 	case err != nil:
 		s.life.Sleep(time.Second, nil)
 	}
-	for began := time.Now(); len(due) > 0 && time.Since(began) < scheduleTimeSlice; due = due[1:] {
+	for began := time.Now(); len(due) > 0 && time.Since(began) < schedulerTimeSlice; due = due[1:] {
 		if failed := s.publish(name, &due[0]); failed != nil {
 			err = failed
 			s.retry(name, &due[0])
@@ -306,12 +306,12 @@ func (s *scheduler) publishDue(name string, o ReceiveOptions, due []Delivery) (_
 // has lost the permission for it, and postpones it while the sender is disabled. It skips the interceptors and the
 // publish rate limit, which were applied when the client sent the message.
 func (s *scheduler) publish(name string, d *Delivery) error {
-	if isRepeatQueue(name) {
+	if holdsSchedules(name) {
 		return s.runSchedule(name, d)
 	}
 	tx := s.client.Begin()
 	tx.alreadyStored = true
-	p := s.decode(&d.Stored)
+	p := s.decodeDelayedPublish(&d.Stored)
 	if p == nil {
 		return settleAndCommit(tx, name, Settlement{Receipt: d.Receipt, Action: SettleDeadLetter})
 	}
@@ -337,7 +337,7 @@ func (s *scheduler) publish(name string, d *Delivery) error {
 // retry postpones a delayed message that could not be published, for example because a bound queue is full. The
 // scheduler can then go on with the messages of other topics.
 func (s *scheduler) retry(name string, d *Delivery) {
-	delay := min(time.Duration(d.State.Receives)*time.Second, maxScheduleBackoff)
+	delay := min(time.Duration(d.State.Receives)*time.Second, maxSchedulerBackoff)
 	settleEventually(s.client, name, Settlement{Receipt: d.Receipt, Action: SettleRelease, Delay: delay})
 }
 

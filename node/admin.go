@@ -149,7 +149,7 @@ func (n *Node) serveAdmin() (stop func() error) {
 	errs := make([]error, len(listeners))
 	var wg sync.WaitGroup
 	if n.opts.listen == nil { // on fake time, the samples would take most of the CPU time
-		wg.Go(func() { n.admin.RecordHistory(ctx) })
+		wg.Go(func() { n.admin.RecordSamples(ctx) })
 	}
 	for i, l := range listeners {
 		serve := n.admin.Serve

@@ -37,7 +37,7 @@
 //   - queues.go finds, creates and changes queues. home.go sends the operations on bindings, retained messages and
 //     records to the home shard.
 //   - place.go chooses a queue's shards, catalog.go and copier.go distribute the result, and shards.go adds shards.
-//   - lineage.go and identity.go detect that a shard has returned empty or older, and confirm.go makes it resume.
+//   - stamp.go and identity.go detect that a shard has returned empty or older, and confirm.go makes it resume.
 //   - drain.go removes shards, and status.go and monitor.go describe them.
 //   - backlog.go counts, purges and lists the messages in all partitions of a queue, and move.go redrives them.
 //   - claims.go sends claims, such as client IDs, to the home shard. directory.go copies the announced ones back.

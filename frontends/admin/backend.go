@@ -21,7 +21,7 @@ type backend struct {
 	shardClient   *http.Client
 	logFailure    func(*http.Request, error)
 	problemLines  func(*backend) []string
-	history       history
+	sampler       sampler
 	states        stateCounter
 	accepted      atomic.Int64 // messages that were published through this API
 	exported      selection    // the queues that have Prometheus series
@@ -76,7 +76,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 		next = &backend{
 			engine:        engine,
 			client:        engine.Client(core.Principal{Broker: true, Operator: true}),
-			history:       history{sampledAt: time.Now(), accepted: s.frontendsAccepted()},
+			sampler:       sampler{sampledAt: time.Now(), accepted: s.frontendsAccepted()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
 			logFailure:    s.logFailure,

@@ -124,8 +124,8 @@ func (s *Server) engineRoutes() []route {
 	historyAtHome := around(s.api, s.atHomeIf("history"))
 	return []route{
 		noBody(s.api, adminapi.GetOverview, (*backend).overview),
-		noBody(s.api, adminapi.GetHistory, (*backend).nodeHistory),
-		noBody(s.api, adminapi.GetQueueHistory, (*backend).queueHistory),
+		noBody(s.api, adminapi.GetHistory, (*backend).nodeSamples),
+		noBody(s.api, adminapi.GetQueueHistory, (*backend).queueSamples),
 		noBody(s.api, adminapi.GetResources, s.getResources),
 		noBody(s.api, adminapi.GetClock, (*backend).getClock),
 		noBody(s.api, adminapi.ResetClock, (*backend).resetClock),

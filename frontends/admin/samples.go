@@ -14,11 +14,11 @@ import (
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
-// Limits of the history. At these limits, the history takes about 5 MB.
+// Limits of the samples for the console's charts. At these limits, the samples take about 5 MB.
 const (
 	sampleInterval   = 10 * time.Second
 	maxSamples       = int(time.Hour / sampleInterval)
-	maxHistoryQueues = 200
+	maxSampledQueues = 200
 )
 
 // series holds the latest samples of the node or of one queue.
@@ -58,7 +58,7 @@ func (s *series[S]) after(since time.Time, shard *int) adminapi.History[S] {
 	return adminapi.History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer, Shard: shard}
 }
 
-// queueSeries is the history of one queue.
+// queueSeries holds the samples of one queue.
 type queueSeries struct {
 	series[adminapi.QueueSample]
 	id core.QID // distinguishes the queue from a later queue with the same name; 0 if unknown
@@ -67,8 +67,8 @@ type queueSeries struct {
 // isOf reports whether the series can belong to the queue with the given ID.
 func (s *queueSeries) isOf(id core.QID) bool { return s != nil && (s.id == id || s.id == 0) }
 
-// history records the activity of one engine.
-type history struct {
+// sampler records the activity of one engine.
+type sampler struct {
 	selection selection
 
 	mu        sync.Mutex
@@ -78,15 +78,15 @@ type history struct {
 	queues    map[string]*queueSeries
 }
 
-// RecordHistory samples the engine's activity every 10 seconds until ctx is canceled. Without it, the history routes
+// RecordSamples samples the engine's activity every 10 seconds until ctx is canceled. Without it, the routes for charts
 // return no samples. It must not be called concurrently.
-func (s *Server) RecordHistory(ctx context.Context) {
+func (s *Server) RecordSamples(ctx context.Context) {
 	for tick := time.Tick(sampleInterval); ; {
 		s.conns.traffic.sample(s.conns.matching(clientFilter{}))
 		if a := s.acquire(); a != nil {
-			err := a.history.sample(ctx, a.engine, s.resources(), s.frontendsAccepted()+a.accepted.Load())
+			err := a.sampler.sample(ctx, a.engine, s.resources(), s.frontendsAccepted()+a.accepted.Load())
 			if err != nil && ctx.Err() == nil && !isStop(err) {
-				s.log.Warn("sampling the history failed", "error", err)
+				s.log.Warn("sampling the activity failed", "error", err)
 			}
 			a.release()
 		}
@@ -105,9 +105,9 @@ func (s *Server) frontendsAccepted() int64 {
 	return s.options.Accepted()
 }
 
-// sample adds one sample for the node and for each selected queue. It discards the history of all other queues.
-func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resources, accepted int64) error {
-	top, totals, err := h.selection.update(ctx, e, maxHistoryQueues)
+// sample adds one sample for the node and for each selected queue. It discards the samples of all other queues.
+func (h *sampler) sample(ctx context.Context, e *core.Engine, r adminapi.Resources, accepted int64) error {
+	top, totals, err := h.selection.update(ctx, e, maxSampledQueues)
 	if err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 	}
 	h.node.add(node)
 	// If the previous sample had room for every queue, a queue without a series must have been created since then.
-	unseenAreNew := len(h.queues) < maxHistoryQueues
+	unseenAreNew := len(h.queues) < maxSampledQueues
 	queues := make(map[string]*queueSeries, len(top))
 	for i := range top {
 		q := &top[i]
@@ -179,17 +179,17 @@ func querySince(r *http.Request) (since time.Time, err error) {
 	return since, err
 }
 
-func (a *backend) nodeHistory(r *http.Request) (adminapi.History[adminapi.NodeSample], error) {
+func (a *backend) nodeSamples(r *http.Request) (adminapi.History[adminapi.NodeSample], error) {
 	since, err := querySince(r)
 	if err != nil {
 		return adminapi.History[adminapi.NodeSample]{}, err
 	}
-	a.history.mu.Lock()
-	defer a.history.mu.Unlock()
-	return a.history.node.after(since, a.ownShard()), nil
+	a.sampler.mu.Lock()
+	defer a.sampler.mu.Unlock()
+	return a.sampler.node.after(since, a.ownShard()), nil
 }
 
-func (a *backend) queueHistory(r *http.Request) (adminapi.History[adminapi.QueueSample], error) {
+func (a *backend) queueSamples(r *http.Request) (adminapi.History[adminapi.QueueSample], error) {
 	since, err := querySince(r)
 	if err != nil {
 		return adminapi.History[adminapi.QueueSample]{}, err
@@ -198,9 +198,9 @@ func (a *backend) queueHistory(r *http.Request) (adminapi.History[adminapi.Queue
 	if err != nil {
 		return adminapi.History[adminapi.QueueSample]{}, err
 	}
-	a.history.mu.Lock()
-	defer a.history.mu.Unlock()
-	s := a.history.queues[q.Name]
+	a.sampler.mu.Lock()
+	defer a.sampler.mu.Unlock()
+	s := a.sampler.queues[q.Name]
 	if !s.isOf(q.ID) {
 		s = new(queueSeries)
 	}

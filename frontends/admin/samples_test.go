@@ -34,7 +34,7 @@ func monitor(t *testing.T, o admin.Options, f func(t *testing.T, m monitored)) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go server.RecordHistory(ctx)
+		go server.RecordSamples(ctx)
 		time.Sleep(time.Second) // run the test's steps between two samples
 		f(t, monitored{t, engine.Client(core.Principal{Broker: true}), server})
 	})

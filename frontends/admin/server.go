@@ -93,7 +93,7 @@ type Options struct {
 	Node func() (adminapi.Node, error)
 	// Connections returns a new slice with the open client connections, sorted by ID. The function is optional.
 	Connections func() []Conn
-	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
+	// Resources serves /api/v1/resources and supplies values for the charts. If nil, those values are zero.
 	Resources func() adminapi.Resources
 	// Problems returns what the node has been failing at, apart from the failures that its engine records. It is optional.
 	Problems func() []failures.Problem

@@ -113,7 +113,7 @@ func expiresBefore(a, b int64) bool { return a != 0 && b > a+expiryTolerance }
 type retainedState struct {
 	local   *localValue
 	agreed  *agreement
-	history *history // every two-way topic has one
+	history *retainedHistory // every two-way topic has one
 }
 
 // agreedHash returns the hash of the agreed payload, or 0.

@@ -27,9 +27,9 @@ const (
 	historyPruneInterval = time.Hour
 )
 
-// history lists the retained values that a two-way topic has had, so that a remote that returns to one of them after a crash
+// retainedHistory lists the retained values that a two-way topic has had, so that a remote that returns to one of them after a crash
 // does not undo this site's latest write. It is stored in two records. The zero value is an empty history.
-type history struct {
+type retainedHistory struct {
 	latestChange
 	recent, older []uint32 // the low bits of the payloads' hashes, oldest first
 }
@@ -41,12 +41,12 @@ type latestChange struct {
 	Local     bool  // this site made the change
 }
 
-func (h *history) contains(hash uint64) bool {
+func (h *retainedHistory) contains(hash uint64) bool {
 	return slices.Contains(h.recent, uint32(hash)) || slices.Contains(h.older, uint32(hash))
 }
 
 // decode reads one of the history's records.
-func (h *history) decode(name string, b []byte) error {
+func (h *retainedHistory) decode(name string, b []byte) error {
 	values := &h.older
 	if !strings.HasSuffix(name, olderSuffix) {
 		n, err := binary.Decode(b, binary.BigEndian, &h.latestChange)
@@ -63,7 +63,7 @@ func (h *history) decode(name string, b []byte) error {
 
 // add adds a change and the hashes of payloads, ignoring those that are 0. It makes tx store the history under a name, unless
 // that can wait.
-func (h *history) add(tx *core.Tx, name string, change latestChange, hashes ...uint64) error {
+func (h *retainedHistory) add(tx *core.Tx, name string, change latestChange, hashes ...uint64) error {
 	known := len(h.recent)
 	for _, hash := range hashes {
 		if hash != 0 && !slices.Contains(h.recent, uint32(hash)) {
@@ -113,8 +113,8 @@ func (a *agreements) historyPrefix() string { return a.session.recordName("histo
 
 func (a *agreements) historyName(topics topicPair) string { return a.historyPrefix() + topics.key() }
 
-func (a *agreements) readHistory(ctx context.Context, topics topicPair) (*history, error) {
-	h := new(history)
+func (a *agreements) readHistory(ctx context.Context, topics topicPair) (*retainedHistory, error) {
+	h := new(retainedHistory)
 	var damage error
 	err := a.session.client.Records(ctx, a.historyName(topics), "", func(name string, value []byte) bool {
 		damage = h.decode(name, value)
@@ -180,7 +180,7 @@ func (a *agreements) pruneHistoryPage(ctx context.Context, after string) (last s
 	var old []string
 	visited := 0
 	err := client.Records(ctx, a.historyPrefix(), after, func(name string, value []byte) bool {
-		var h history
+		var h retainedHistory
 		if !strings.HasSuffix(name, olderSuffix) && h.decode(name, value) == nil && h.StoredAt < cutoff {
 			old = append(old, name)
 		}
