@@ -304,23 +304,23 @@ func (c *Client) checkTopicWith(r *access.Rights, v access.Verb, filter string) 
 // authorize checks the client's permissions on a queue, and records any denial in the audit log. For an internal queue
 // (see ReservedQueue), it checks ownership instead, because the queue's frontend does its own access checks.
 func (c *Client) authorize(v access.Verb, name string) (permit, error) {
-	return permit{c, name}, c.auditDenial(c.check(v, name))
+	return c.permitUnless(c.auditDenial(c.check(v, name)), name)
 }
 
 // authorizeAttach checks that c may see the queue. It records no denial in the audit log, because a subscriber also
 // receives or calls [Client.Authorize], and one refused subscription would have two entries.
 func (c *Client) authorizeAttach(name string) (permit, error) {
-	return permit{c, name}, c.check(access.See, name)
+	return c.permitUnless(c.check(access.See, name), name)
 }
 
 // authorizeOwner is like authorize for an internal queue, and permits any other name.
 func (c *Client) authorizeOwner(v access.Verb, name string) (permit, error) {
-	return permit{c, name}, c.auditDenial(c.checkOwner(v, name))
+	return c.permitUnless(c.auditDenial(c.checkOwner(v, name)), name)
 }
 
 // authorizeTopic is like Authorize for a permission on topics.
 func (c *Client) authorizeTopic(p Permission) (permit, error) {
-	return permit{client: c}, c.Authorize(p)
+	return c.permitUnless(c.Authorize(p), "")
 }
 
 // check returns ErrForbidden if the client lacks any of the permissions in v on the queue. A denial is not recorded in
@@ -339,7 +339,7 @@ func (c *Client) checkOwner(v access.Verb, name string) error {
 	operatorMay := p.Operator && v&access.Write == 0
 	brokerMay := p.Broker && (v == access.See || operatorMay)
 	mayUse := hasAnyPrefix(name, p.OwnedPrefixes) || brokerMay
-	if !c.ReservedQueue(name) || mayUse && !c.engine.isHistory(name) {
+	if !c.ReservedQueue(name) || mayUse && !c.engine.histories.isHistory(name) {
 		return nil
 	}
 	return &denial{kind: "queue", verb: v, resource: name, reserved: true}
@@ -354,7 +354,7 @@ func (c *Client) authorizeBind(filter, name string) (permit, error) {
 	if err := c.check(access.Manage|access.Write, name); err != nil {
 		return permit{}, err
 	}
-	return permit{c, name}, c.checkSubscribe(filter)
+	return c.permitUnless(c.checkSubscribe(filter), name)
 }
 
 // authorizeMove checks that c may start a move task. A task without a destination or filter returns dead letters to their
@@ -371,7 +371,7 @@ func (c *Client) authorizeMove(o *MoveOptions) (permit, error) {
 	if err := c.check(access.Write, o.Destination); err != nil {
 		return permit{}, c.auditDenial(err)
 	}
-	return allowed, c.auditDenial(c.checkUnvalidated(o.Destination, Target{Queue: o.Source}))
+	return c.permitUnless(c.auditDenial(c.checkUnvalidated(o.Destination, Target{Queue: o.Source})), o.Source)
 }
 
 // authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs
@@ -517,7 +517,8 @@ func (c *Client) authorizeDeclare(
 	if errors.Is(lookupErr, ErrNoQueue) {
 		return permit{}, Queue{}, c.auditDenial(err)
 	}
-	return allowed, existing, lookupErr
+	allowed, err = c.permitUnless(lookupErr, name)
+	return allowed, existing, err
 }
 
 // authorizeDeclareMemory checks that the client may create the memory queue.
@@ -525,12 +526,11 @@ func (c *Client) authorizeDeclareMemory(name string, cfg *settings.QueueConfig) 
 	if _, err := c.authorizeOwner(access.Manage|access.Write, name); err != nil {
 		return permit{}, err
 	}
-	allowed, err := c.authorize(access.Manage, name)
-	if err != nil {
+	if _, err := c.authorize(access.Manage, name); err != nil {
 		return permit{}, err
 	}
 	deadLetterQueue := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name)
-	return allowed, c.auditDenial(c.checkUnvalidated(deadLetterQueue, Target{Queue: name}))
+	return c.permitUnless(c.auditDenial(c.checkUnvalidated(deadLetterQueue, Target{Queue: name})), name)
 }
 
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].

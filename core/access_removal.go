@@ -108,7 +108,7 @@ func (e *Engine) replaceUsersAndSchedules(
 	errs := e.replaceUsers(ctx, replace)
 	for _, user := range users {
 		for _, base := range []string{scheduleQueue, delayedPublishQueue} {
-			if err := e.replaceSenders(ctx, userQueueName(base, user), replace); !errors.Is(err, ErrNoQueue) {
+			if err := e.scheduler.replaceSenders(ctx, userQueueName(base, user), replace); !errors.Is(err, ErrNoQueue) {
 				errs = errors.Join(errs, err)
 			}
 		}

@@ -138,7 +138,7 @@ func (e *Engine) auditHistories() error {
 	stored := make(map[string]int64)
 	total := int64(0)
 	err := e.store.Names(settings.HistoryPrefix, "", func(name string, qid QID) bool {
-		if e.isHistory(name) {
+		if e.histories.isHistory(name) {
 			st, _ := record.ReadQueueState(e.store, qid)
 			stored[strings.TrimPrefix(name, settings.HistoryPrefix)] = st.StoredBytes()
 			total += st.StoredBytes()

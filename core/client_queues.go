@@ -339,7 +339,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	if o.CheckOnly {
 		return MoveTask{}, nil
 	}
-	return c.engine.startMove(ctx, c, o)
+	return c.engine.tasks.start(ctx, c, o)
 }
 
 // checkMove checks the options of a task and the client's permissions. If the task is routed, it leaves the check of the
@@ -363,7 +363,7 @@ func (c *Client) checkMove(o MoveOptions) (permit, error) {
 	if routed := c.routed(onAnyShard, o.Source) && !o.History; routed || o.Destination == "" {
 		return allowed, nil
 	}
-	return allowed, c.engine.checkMoveTarget(&o)
+	return c.permitUnless(c.engine.tasks.checkTarget(&o), o.Source)
 }
 
 func checkMoveOptions(o MoveOptions) error {
@@ -393,7 +393,7 @@ func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, 
 	if r := allowed.router(onAnyShard); r != nil {
 		return r.CancelMove(ctx, c, source, id)
 	}
-	return c.engine.cancelMoveByID(ctx, c, source, id)
+	return c.engine.tasks.cancelByID(ctx, c, source, id)
 }
 
 // MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
@@ -405,5 +405,5 @@ func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]Mov
 	if r := allowed.router(onAnyShard); r != nil {
 		return r.MoveTasks(ctx, c, source, limit)
 	}
-	return c.engine.moveTasks(ctx, source, limit)
+	return c.engine.tasks.listDurable(ctx, source, limit)
 }

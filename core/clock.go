@@ -88,7 +88,7 @@ func (e *Engine) warnOfGrace() {
 	var messages, idleQueues int64
 	var examples []string
 	err := walkQueueRecords(e.store, func(qid QID, rec *record.Queue, st record.QueueState) (err error) {
-		if e.isHistory(rec.Name) {
+		if e.histories.isHistory(rec.Name) {
 			return nil
 		}
 		rec = e.resolver.resolve(rec)

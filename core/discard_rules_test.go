@@ -73,7 +73,7 @@ func TestHoldSuspendsEveryDiscardRule(t *testing.T) {
 			if !errors.Is(err, core.ErrNoQueue) {
 				n.ok(err)
 			}
-			return st.Messages + n.engine.History(queue).Entries
+			return st.Messages + n.engine.Histories().Stats(queue).Entries
 		}
 		if example.config.History != 0 { // the messages must be finished
 			n.engine.Catalog().HoldDiscards(true)

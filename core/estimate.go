@@ -96,7 +96,7 @@ func (x lossEstimator) count(rule settings.DiscardRule, before, after *record.Qu
 		}
 	case settings.DiscardByHistory:
 		history := lossEstimator{engine: x.engine}
-		history.qid, history.state = x.engine.readHistory(after.Name)
+		history.qid, history.state = x.engine.histories.read(after.Name)
 		if n, err := history.pastRetention(&settings.QueueConfig{Retention: cfg.History}); n > 0 || err != nil {
 			return rule.Key, n, err
 		}

@@ -78,7 +78,7 @@ type queueEvent struct {
 // recordEvent passes an event to the observers and to the queue's traces when the batch commits. The caller holds the
 // sequencer lock.
 func (e *Engine) recordEvent(batch *commit.Batch, ev *queueEvent) {
-	if e.isHistory(ev.queue) {
+	if e.histories.isHistory(ev.queue) {
 		return
 	}
 	if e.events.Wants(ev.kind) {

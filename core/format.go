@@ -19,7 +19,6 @@ const (
 // formatGate keeps such data out of the store until every node can read it.
 type formatGate struct {
 	checkUpgraded func() error // Options.CheckUpgraded; may be nil
-	checkDialects func() error // Options.CheckDialects; may be nil
 	raised        atomic.Bool
 }
 

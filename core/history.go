@@ -25,30 +25,31 @@ var ErrNoHistory = fmt.Errorf("%w: the queue has no history; see the setting %q"
 func historyName(source string) string { return settings.HistoryPrefix + source }
 
 // isHistory reports whether a queue is a history; see also RequireFormat.
-func (e *Engine) isHistory(name string) bool {
-	return strings.HasPrefix(name, settings.HistoryPrefix) && e.format.raised.Load()
+func (h *Histories) isHistory(name string) bool {
+	return strings.HasPrefix(name, settings.HistoryPrefix) && h.engine.format.raised.Load()
 }
 
-// openHistory links a queue that is being loaded to its history, if it has one. The caller holds e.queues.loadMu.
-func (e *Engine) openHistory(q *queue) {
-	if !e.histories.has(q.name) {
+// open links a queue that is being loaded to its history, if it has one. The caller holds e.queues.loadMu.
+func (h *Histories) open(q *queue) {
+	if !h.has(q.name) {
 		return
 	}
-	to, err := e.loadQueue(historyName(q.name))
+	to, err := h.engine.loadQueue(historyName(q.name))
 	if err != nil { // the queue must stay usable
-		e.life.LogError("failed to read history", err, "queue", q.name)
+		h.engine.life.LogError("failed to read history", err, "queue", q.name)
 	}
 	q.history.Store(&historyWriter{to: to, ledger: newEntryLedger()})
 	q.syncHistoryLocked() // nobody else has the queue yet
 }
 
-// lacksHistory reports whether createHistory has work to do.
+// lacksHistory reports whether Histories.create has work to do.
 func (q *queue) lacksHistory() bool {
 	return q.config().History != 0 && q.history.Load() == nil && q.engine.shard == HomeShard
 }
 
-// createHistory creates the history of q if it lacks one. The caller holds no lock.
-func (e *Engine) createHistory(q *queue) {
+// create creates the history of q if it lacks one. The caller holds no lock.
+func (h *Histories) create(q *queue) {
+	e := h.engine
 	e.queues.loadMu.Lock()
 	defer e.queues.loadMu.Unlock()
 	q.mu.Lock()
@@ -56,7 +57,7 @@ func (e *Engine) createHistory(q *queue) {
 	if !q.lacksHistory() || q.lanes.Closed || e.RequireFormat() != nil {
 		return
 	}
-	if !e.histories.has(q.name) { // a salvage can leave a history without its source
+	if !h.has(q.name) { // a salvage can leave a history without its source
 		cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
 		cfg.Retention = q.rec.Config.History
 		cfg.Overflow = settings.OverflowDropOldest
@@ -65,10 +66,10 @@ func (e *Engine) createHistory(q *queue) {
 		if _, _, err := e.storeNew("", nil, rec, nil); err != nil {
 			return // the engine has stopped
 		}
-		e.histories.resize(q.name, 0)
+		h.resize(q.name, 0)
 	}
-	e.openHistory(q)
-	e.histories.start(e)
+	h.open(q)
+	h.start()
 }
 
 // withHistoryLocked calls f with the history of q locked. The history may be damaged, and then is not loaded.
@@ -96,7 +97,7 @@ func (q *queue) syncHistoryLocked() {
 	if w := q.history.Load(); w == nil || w.to == nil || keep == 0 || w.to.config().Retention == keep {
 		return
 	}
-	_ = q.withHistoryLocked(func(history *queue) error { // after an error, Engine.syncHistory tries again
+	_ = q.withHistoryLocked(func(history *queue) error { // after an error, Histories.syncRetention tries again
 		rec := *history.rec
 		rec.Config = new(rec.Config.Clone())
 		rec.Config.Retention = keep
@@ -105,8 +106,9 @@ func (q *queue) syncHistoryLocked() {
 	})
 }
 
-// syncHistory is like queue.syncHistoryLocked for a source that may not have been loaded since the policies changed.
-func (e *Engine) syncHistory(name string) error {
+// syncRetention is like queue.syncHistoryLocked for a source that may not have been loaded since the policies changed.
+func (h *Histories) syncRetention(name string) error {
+	e := h.engine
 	sourceName := strings.TrimPrefix(name, settings.HistoryPrefix)
 	source, sourceErr := e.Catalog().Describe(sourceName)
 	history, err := e.Catalog().Describe(name)
@@ -125,7 +127,7 @@ func (e *Engine) syncHistory(name string) error {
 // removeHistoryLocked calls remove, which purges or deletes a queue, for the history of q if it has one. Call it before
 // doing the same to q, so that a crash cannot leave the history behind.
 func (q *queue) removeHistoryLocked(c *Client, remove func(*queue, *Client) (*commit.Result, error)) error {
-	if w := q.history.Load(); w == nil || w.to == nil { // for the latter, see deleteDamagedHistory
+	if w := q.history.Load(); w == nil || w.to == nil { // for the latter, see Histories.deleteDamaged
 		return nil
 	}
 	return q.withHistoryLocked(func(history *queue) error {
@@ -148,9 +150,10 @@ func (q *queue) endIncarnationLocked(batch *commit.Batch, c *Client) commit.Reap
 	return task
 }
 
-// deleteDamagedHistory deletes the history of the named queue if it cannot be loaded. The caller holds no lock.
-func (e *Engine) deleteDamagedHistory(source string) error {
-	if !e.histories.has(source) {
+// deleteDamaged deletes the history of the named queue if it cannot be loaded. The caller holds no lock.
+func (h *Histories) deleteDamaged(source string) error {
+	e := h.engine
+	if !h.has(source) {
 		return nil
 	}
 	if _, err := e.queueRecord(historyName(source)); !errors.Is(err, ErrCorrupt) {
@@ -160,7 +163,7 @@ func (e *Engine) deleteDamagedHistory(source string) error {
 	if err != nil {
 		return err
 	}
-	e.histories.changedAt.Store(e.clock.Now()) // its successor starts with a gap up to now
+	h.changedAt.Store(e.clock.Now()) // its successor starts with a gap up to now
 	if q := e.queues.get(source); q != nil {
 		q.mu.Lock()
 		q.history.Store(nil)
@@ -170,24 +173,26 @@ func (e *Engine) deleteDamagedHistory(source string) error {
 }
 
 // authorizeHistory checks that c may use the history of the named queue, and that there is one.
-func (c *Client) authorizeHistory(name string) error {
-	e := c.engine
-	switch {
-	case !c.principal.Broker || !c.principal.Operator:
-		return c.auditDenial(&denial{user: c.principal.Name, kind: "queue", verb: access.Read, resource: historyName(name)})
-	case e.shard != HomeShard:
-		return fmt.Errorf("%w: histories are on shard 0; use one of its nodes", ErrCrossShard)
+func (c *Client) authorizeHistory(name string) (*Histories, error) {
+	if !c.principal.Broker || !c.principal.Operator {
+		denied := &denial{user: c.principal.Name, kind: "queue", verb: access.Read, resource: historyName(name)}
+		return nil, c.auditDenial(denied)
 	}
-	if _, err := c.authorize(access.Read, name); err != nil {
-		return err
+	allowed, err := c.authorize(access.Read, name)
+	if err != nil {
+		return nil, err
 	}
-	if _, err := e.queueRecord(name); err != nil { // also creates or updates the history
-		return err
+	h, err := allowed.histories()
+	if err != nil {
+		return nil, err
 	}
-	if !e.histories.has(name) {
-		return ErrNoHistory
+	if _, err := c.engine.queueRecord(name); err != nil { // also creates or updates the history
+		return nil, err
 	}
-	return nil
+	if !h.has(name) {
+		return nil, ErrNoHistory
+	}
+	return h, nil
 }
 
 // authorizeFilter makes the checks of a search or task that depend on whether it uses the queue's history.
@@ -196,7 +201,8 @@ func (c *Client) authorizeFilter(name string, f *inspect.Filter, history bool) e
 	case history && len(f.States) > 0:
 		return fmt.Errorf("%w: the entries of a history have no state; filter by outcome", ErrInvalidArgument)
 	case history:
-		return c.authorizeHistory(name)
+		_, err := c.authorizeHistory(name)
+		return err
 	case len(f.Outcomes) > 0:
 		return fmt.Errorf("%w: only the entries of a history have an outcome", ErrInvalidArgument)
 	}
@@ -205,14 +211,15 @@ func (c *Client) authorizeFilter(name string, f *inspect.Filter, history bool) e
 
 // PurgeHistory deletes the entries of a queue's history, and keeps its messages. Only an operator may call it.
 func (c *Client) PurgeHistory(ctx context.Context, name string) error {
-	if err := c.authorizeHistory(name); err != nil {
+	h, err := c.authorizeHistory(name)
+	if err != nil {
 		return err
 	}
 	e := c.engine
-	if err := e.deleteDamagedHistory(name); err != nil {
+	if err := h.deleteDamaged(name); err != nil {
 		return err
 	}
-	err := e.withQueueToEmpty(name, func(*queue) bool { return true }, func(q *queue) error {
+	err = e.withQueueToEmpty(name, func(*queue) bool { return true }, func(q *queue) error {
 		return q.removeHistoryLocked(c, (*queue).purgeLocked)
 	})
 	if err != nil {
@@ -228,26 +235,26 @@ type HistoryStats struct {
 	OldestAt int64 // when the first entry was finished, in Unix milliseconds; 0 if there is none
 }
 
-// History describes the history of the named queue without loading it. The result is zero if there is none.
-func (e *Engine) History(name string) HistoryStats {
-	qid, st := e.readHistory(name)
+// Stats describes the history of the named queue without loading it. The result is zero if there is none.
+func (h *Histories) Stats(name string) HistoryStats {
+	qid, st := h.read(name)
 	if st.Messages == 0 {
 		return HistoryStats{}
 	}
-	return HistoryStats{Entries: st.Messages, Bytes: st.StoredBytes(), OldestAt: e.oldestHead(nil, qid, st)}
+	return HistoryStats{Entries: st.Messages, Bytes: st.StoredBytes(), OldestAt: h.engine.oldestHead(nil, qid, st)}
 }
 
-// readHistory returns the stored state of a queue's history. Damage is reported when the history is used.
-func (e *Engine) readHistory(source string) (qid QID, st record.QueueState) {
-	if e.histories.has(source) {
-		qid, _ = e.store.QueueID(historyName(source))
-		st, _ = record.ReadQueueState(e.store, qid)
+// read returns the stored state of a queue's history. Damage is reported when the history is used.
+func (h *Histories) read(source string) (qid QID, st record.QueueState) {
+	if h.has(source) {
+		qid, _ = h.engine.store.QueueID(historyName(source))
+		st, _ = record.ReadQueueState(h.engine.store, qid)
 	}
 	return qid, st
 }
 
-// SkippedHistoryEntries counts the finished messages that got no entry, because the disk was full or data was damaged.
-func (e *Engine) SkippedHistoryEntries() int64 { return e.histories.skipped.Load() }
+// Skipped counts the finished messages that got no entry, because the disk was full or data was damaged.
+func (h *Histories) Skipped() int64 { return h.skipped.Load() }
 
 // narrowToPeriod limits the range [first, last] of a history's sequence numbers to the entries that the filter's times can match.
 func (s *search) narrowToPeriod(first, last Seq) (_, _ Seq, err error) {

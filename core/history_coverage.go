@@ -27,7 +27,8 @@ type Coverage struct {
 
 // HistoryCoverage returns what the named queue's history covers of the period that a filter selects. Only an operator may call it.
 func (c *Client) HistoryCoverage(name string, f inspect.Filter) (Coverage, error) {
-	if err := c.authorizeHistory(name); err != nil {
+	h, err := c.authorizeHistory(name)
+	if err != nil {
 		return Coverage{}, err
 	}
 	e := c.engine
@@ -37,7 +38,7 @@ func (c *Client) HistoryCoverage(name string, f inspect.Filter) (Coverage, error
 	}
 	var out Coverage
 	out.From, out.Until = matcher.Period()
-	oldest := e.History(name).OldestAt
+	oldest := h.Stats(name).OldestAt
 	var known record.Coverage
 	err = e.withQueue(name, func(q *queue) error {
 		out.From = max(out.From, q.rec.CreatedAt)

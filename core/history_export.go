@@ -84,7 +84,7 @@ func (c *Client) ExportHistory(
 		return SearchPage{}, after, ctx.Err()
 	}
 	defer endTurn()
-	r, err := e.newHistoryReader(name, f)
+	r, err := e.histories.newReader(name, f)
 	if err != nil {
 		return SearchPage{}, after, err
 	}

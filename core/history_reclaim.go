@@ -16,7 +16,7 @@ const (
 	maxReclaimWait = 10 * time.Second
 )
 
-// historyReclaim is one run of Engine.reclaimHistories.
+// historyReclaim is one run of Histories.reclaimOnce.
 type historyReclaim struct {
 	done     chan struct{}
 	deadline time.Time
@@ -24,14 +24,14 @@ type historyReclaim struct {
 
 // owed returns the bytes of the entries that exceed the limit, or whose space has not been reclaimed. It also returns the free
 // space. Both are 0 if too little is owed to matter.
-func (t *historyTable) owed() (owed, free int64) {
-	total := t.total.Load()
-	dropped := t.dropped.Load()
-	if t.reclaim == nil || total+dropped < minReclaimBytes {
+func (h *Histories) owed() (owed, free int64) {
+	total := h.total.Load()
+	dropped := h.dropped.Load()
+	if h.reclaim == nil || total+dropped < minReclaimBytes {
 		return 0, 0
 	}
-	used, free := t.space()
-	excess := max(min(total, used)-t.allowed(free), 0)
+	used, free := h.space()
+	excess := max(min(total, used)-h.allowed(free), 0)
 	owed = min(dropped+excess, used) // the sizes ignore compression
 	if owed < minReclaimBytes {
 		return 0, 0
@@ -40,22 +40,22 @@ func (t *historyTable) owed() (owed, free int64) {
 }
 
 // reclaimIfDue starts a reclaim if one is due and none is running. It returns the reclaim that producers must wait for, or nil.
-func (t *historyTable) reclaimIfDue(e *Engine) *historyReclaim {
-	owed, free := t.owed()
+func (h *Histories) reclaimIfDue() *historyReclaim {
+	owed, free := h.owed()
 	if owed <= free/reclaimParts {
 		return nil
 	}
-	t.mu.Lock()
-	starts := t.running == nil || isClosed(t.running.done)
+	h.mu.Lock()
+	starts := h.running == nil || isClosed(h.running.done)
 	if starts {
-		t.running = &historyReclaim{done: make(chan struct{}), deadline: time.Now().Add(maxReclaimWait)}
+		h.running = &historyReclaim{done: make(chan struct{}), deadline: time.Now().Add(maxReclaimWait)}
 	}
-	running := t.running
-	t.mu.Unlock()
+	running := h.running
+	h.mu.Unlock()
 	if starts {
-		e.life.Background(func() {
+		h.engine.life.Background(func() {
 			defer close(running.done)
-			e.reclaimHistories()
+			h.reclaimOnce()
 		})
 	}
 	if owed <= free {
@@ -64,30 +64,30 @@ func (t *historyTable) reclaimIfDue(e *Engine) *historyReclaim {
 	return running
 }
 
-// awaitHistorySpace delays an operation that stores messages while the histories hold the space that it may need. It takes the
+// awaitSpace delays an operation that stores messages while the histories hold the space that it may need. It takes the
 // first result of publishRefusals, and returns its value after the wait. The caller has locked no queue.
-func (e *Engine) awaitHistorySpace(noSpace error) error {
+func (h *Histories) awaitSpace(noSpace error) error {
 	var deadline time.Time
 	for range 2 { // a reclaim that was already running frees only what was owed at its start
-		running := e.histories.reclaimIfDue(e)
+		running := h.reclaimIfDue()
 		if running == nil {
 			break
 		}
 		if deadline.IsZero() {
 			deadline = running.deadline
 		}
-		e.life.Sleep(time.Until(deadline), running.done)
+		h.engine.life.Sleep(time.Until(deadline), running.done)
 		if noSpace != nil {
-			noSpace, _ = e.publishRefusals()
+			noSpace, _ = h.engine.publishRefusals()
 		}
 	}
 	return noSpace
 }
 
-// reclaimHistories trims the histories to their limit, and frees the space of all dropped entries.
-func (e *Engine) reclaimHistories() {
-	t := &e.histories
-	for _, source := range t.updateLimit() {
+// reclaimOnce trims the histories to their limit, and frees the space of all dropped entries.
+func (h *Histories) reclaimOnce() {
+	e := h.engine
+	for _, source := range h.updateLimit() {
 		for trimmed := true; trimmed; e.seq.Flush() {
 			trimmed = false
 			_ = e.withQueue(historyName(source), func(q *queue) error { // damage is reported when the history is used
@@ -96,8 +96,8 @@ func (e *Engine) reclaimHistories() {
 			})
 		}
 	}
-	dropped := t.dropped.Load()
+	dropped := h.dropped.Load()
 	e.reaper.FreeBodies()
-	t.reclaim(e.life.Closing, dropped)
-	t.dropped.Add(-dropped)
+	h.reclaim(e.life.Closing, dropped)
+	h.dropped.Add(-dropped)
 }

@@ -83,7 +83,7 @@ func TestHistoryLeavesASmallStoreToLiveMessages(t *testing.T) {
 			if refused > 0 {
 				t.Errorf("the store refused messages in %d of %d rounds", refused, rounds)
 			}
-			if n.engine.History("q").Entries == 0 {
+			if n.engine.Histories().Stats("q").Entries == 0 {
 				t.Error("the history has kept nothing")
 			}
 		})

@@ -23,8 +23,12 @@ const (
 	historyCheckInterval = 250 * time.Millisecond
 )
 
-// historyTable knows the size of every history, and makes the histories yield their space to live messages.
-type historyTable struct {
+// Histories creates, reads and limits the histories of an engine's queues. It knows the size of each, and makes them yield
+// their space to live messages.
+type Histories struct {
+	engine       *Engine
+	replayWindow int // the constant, except in tests
+
 	space         func() (used, free int64)                 // Options.Space; may be nil
 	reclaim       func(cancel <-chan struct{}, bytes int64) // Options.Reclaim; may be nil
 	maxBytes      int64                                     // of all histories, whatever the free space
@@ -38,7 +42,7 @@ type historyTable struct {
 	total   atomic.Int64 // sum of bytes
 	dropped atomic.Int64 // bytes of the entries that have been removed since the last reclaim
 	limit   atomic.Int64 // bytes that one history may keep
-	skipped atomic.Int64 // see Engine.SkippedHistoryEntries
+	skipped atomic.Int64 // see Skipped
 
 	// The bytes of the entries in the newest batch that has any; guarded by the sequencer lock.
 	batch      uint64
@@ -49,123 +53,130 @@ type historyTable struct {
 	running *historyReclaim  // the latest; nil before the first
 }
 
-func (t *historyTable) init(o *Options, limits commitLimits) {
-	t.space = o.Space
+// Histories returns the histories of the queues on this shard.
+func (e *Engine) Histories() *Histories { return &e.histories }
+
+func (h *Histories) init(e *Engine, o *Options) {
+	h.engine = e
+	h.replayWindow = cmp.Or(o.replayWindow, replayWindow)
+	h.space = o.Space
 	if o.Space != nil {
-		t.reclaim = o.Reclaim
+		h.reclaim = o.Reclaim
 	}
-	t.maxBytes = cmp.Or(o.OfflineBytes, math.MaxInt64) // storage.max_size may have been removed from a broker on a database
-	t.maxBatchBytes = min(limits.messages, defaultFanoutBytes)
-	t.limit.Store(math.MaxInt64)
-	t.bytes = make(map[string]int64)
-	t.exports.idleSince = make(map[*mover]int64)
+	h.maxBytes = cmp.Or(o.OfflineBytes, math.MaxInt64) // storage.max_size may have been removed from a broker on a database
+	h.maxBatchBytes = min(e.sizes.commit.messages, defaultFanoutBytes)
+	h.limit.Store(math.MaxInt64)
+	h.bytes = make(map[string]int64)
+	h.exports.idleSince = make(map[*mover]int64)
 }
 
 // load finds the stored histories.
-func (t *historyTable) load(e *Engine) error {
-	t.startedAt = e.clock.Now()
-	t.changedAt.Store(t.startedAt)
+func (h *Histories) load() error {
+	e := h.engine
+	h.startedAt = e.clock.Now()
+	h.changedAt.Store(h.startedAt)
 	err := e.store.Names(settings.HistoryPrefix, "", func(name string, qid QID) bool {
-		if e.isHistory(name) {
+		if h.isHistory(name) {
 			st, _ := record.ReadQueueState(e.store, qid) // damage is reported when the history is used
-			t.resize(strings.TrimPrefix(name, settings.HistoryPrefix), st.StoredBytes())
+			h.resize(strings.TrimPrefix(name, settings.HistoryPrefix), st.StoredBytes())
 		}
 		return true
 	})
-	if len(t.bytes) > 0 {
-		t.start(e)
+	if len(h.bytes) > 0 {
+		h.start()
 	}
 	return err
 }
 
-func (t *historyTable) has(source string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, exists := t.bytes[source]
+func (h *Histories) has(source string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	_, exists := h.bytes[source]
 	return exists
 }
 
-func (t *historyTable) hasEntries(source string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.bytes[source] > 0
+func (h *Histories) hasEntries(source string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.bytes[source] > 0
 }
 
-func (t *historyTable) resize(source string, bytes int64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	growth := bytes - t.bytes[source]
-	t.total.Add(growth)
-	if growth < 0 && t.reclaim != nil {
-		t.dropped.Add(-growth)
+func (h *Histories) resize(source string, bytes int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	growth := bytes - h.bytes[source]
+	h.total.Add(growth)
+	if growth < 0 && h.reclaim != nil {
+		h.dropped.Add(-growth)
 	}
-	t.bytes[source] = bytes
+	h.bytes[source] = bytes
 }
 
 // remove forgets a history that has been emptied and deleted.
-func (t *historyTable) remove(source string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.bytes, source)
+func (h *Histories) remove(source string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.bytes, source)
 }
 
 // fitsBatch reports whether the batch has room for an entry of the given size, and if so counts it.
-func (t *historyTable) fitsBatch(batch *commit.Batch, size int) bool {
-	if t.batch != batch.Number() {
-		t.batch = batch.Number()
-		t.batchBytes = 0
+func (h *Histories) fitsBatch(batch *commit.Batch, size int) bool {
+	if h.batch != batch.Number() {
+		h.batch = batch.Number()
+		h.batchBytes = 0
 	}
-	if t.batchBytes+size > t.maxBatchBytes {
+	if h.batchBytes+size > h.maxBatchBytes {
 		return false
 	}
-	t.batchBytes += size
+	h.batchBytes += size
 	return true
 }
 
 // spaceForMessages is like Options.Space, but counts the space that the histories would yield as free.
-func (t *historyTable) spaceForMessages() (used, free int64) {
-	used, free = t.space()
-	owed, _ := t.owed()
-	yielded := min(t.total.Load(), max(free, 0)/historyParts)
+func (h *Histories) spaceForMessages() (used, free int64) {
+	used, free = h.space()
+	owed, _ := h.owed()
+	yielded := min(h.total.Load(), max(free, 0)/historyParts)
 	yielded = min(yielded+min(owed, max(free, 0)), used) // producers wait while more is owed
 	return used - yielded, free + yielded
 }
 
 // start begins to enforce the limit, once there is a history.
-func (t *historyTable) start(e *Engine) {
-	if t.space == nil {
+func (h *Histories) start() {
+	e := h.engine
+	if h.space == nil {
 		return
 	}
-	t.started.Do(func() {
+	h.started.Do(func() {
 		e.life.Background(func() {
 			for ; !e.life.Stopped() && !e.life.IsDraining(); e.life.Sleep(historyCheckInterval, nil) {
-				for _, source := range t.updateLimit() {
+				for _, source := range h.updateLimit() {
 					e.trimQueue(historyName(source))
 				}
-				t.reclaimIfDue(e)
+				h.reclaimIfDue()
 			}
 		})
 	})
 }
 
 // allowed returns the bytes that all histories together may keep.
-func (t *historyTable) allowed(free int64) int64 { return min(max(free, 0)/historyParts, t.maxBytes) }
+func (h *Histories) allowed(free int64) int64 { return min(max(free, 0)/historyParts, h.maxBytes) }
 
 // updateLimit sets the limit so that the largest histories give way first. It returns the sources of those that exceed it.
-func (t *historyTable) updateLimit() (exceeding []string) {
-	used, free := t.space()
-	allowed := t.allowed(free)
-	if min(t.total.Load(), used) <= allowed { // the total ignores compression
-		t.limit.Store(math.MaxInt64)
+func (h *Histories) updateLimit() (exceeding []string) {
+	used, free := h.space()
+	allowed := h.allowed(free)
+	if min(h.total.Load(), used) <= allowed { // the total ignores compression
+		h.limit.Store(math.MaxInt64)
 		return nil
 	}
-	t.mu.Lock()
-	bytes := maps.Clone(t.bytes)
-	t.mu.Unlock()
+	h.mu.Lock()
+	bytes := maps.Clone(h.bytes)
+	h.mu.Unlock()
 	sources := slices.SortedFunc(maps.Keys(bytes), func(a, b string) int { return cmp.Compare(bytes[a], bytes[b]) })
 	for i, source := range sources {
 		if share := allowed / int64(len(sources)-i); bytes[source] > share {
-			t.limit.Store(share)
+			h.limit.Store(share)
 			return sources[i:]
 		}
 		allowed -= bytes[source]

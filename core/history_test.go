@@ -275,7 +275,7 @@ func TestReplayCopiesAcknowledgedMessages(t *testing.T) {
 		if task := n.awaitTask(); task.State != core.MoveCompleted || task.Moved != 300 || task.ToMove != 300 {
 			n.t.Fatalf("the task ended as %+v", task)
 		}
-		if entries := n.engine.History("q").Entries; entries != 301 {
+		if entries := n.engine.Histories().Stats("q").Entries; entries != 301 {
 			n.t.Errorf("%d entries are left, want 301", entries)
 		}
 		n.ok(n.operator().PurgeHistory(n.t.Context(), "q")) // the copies keep their shared bodies
@@ -377,7 +377,7 @@ func TestHistoryScansOnlyTheRequestedPeriod(t *testing.T) {
 			}
 		}
 		n.startTask(core.MoveOptions{Filter: inspect.Filter{From: starts[5]}, Delete: true})
-		if task := n.awaitTask(); task.Moved != 150 || task.Examined != 150 || n.engine.History("q").Entries != 750 {
+		if task := n.awaitTask(); task.Moved != 150 || task.Examined != 150 || n.engine.Histories().Stats("q").Entries != 750 {
 			n.t.Errorf("the erasure ended as %+v", task)
 		}
 	})
@@ -503,7 +503,7 @@ func TestPolicyChangesTheHistoryOfAnUnloadedQueue(t *testing.T) {
 		time.Sleep(30 * time.Minute)
 		n.engine.SetPolicies(historyPolicy(week))
 		time.Sleep(3 * time.Hour)
-		if n.engine.History("q").Entries != 1 {
+		if n.engine.Histories().Stats("q").Entries != 1 {
 			n.t.Fatal("the entry has expired under the earlier policy")
 		}
 		losses, err := n.engine.PreviewPolicies(n.t.Context(), historyPolicy(time.Hour), nil)
@@ -512,7 +512,7 @@ func TestPolicyChangesTheHistoryOfAnUnloadedQueue(t *testing.T) {
 		}
 		n.engine.SetPolicies(historyPolicy(time.Hour))
 		time.Sleep(5 * time.Minute)
-		if n.engine.History("q").Entries != 0 {
+		if n.engine.Histories().Stats("q").Entries != 0 {
 			n.t.Error("the entry has outlived the shorter policy")
 		}
 	})
@@ -563,14 +563,14 @@ func TestHistoriesYieldTheirSpace(t *testing.T) {
 		free.Store(3 * 100_100)
 		time.Sleep(3 * time.Second)
 		entries, _ := n.search(core.SearchOptions{})
-		if len(entries) != 100 || !strings.HasSuffix(string(entries[0].Body), " 900") || n.engine.History("small").Entries != 1 {
-			n.t.Errorf("%d entries are left of the large history, and %d of the small one", len(entries), n.engine.History("small").Entries)
+		if len(entries) != 100 || !strings.HasSuffix(string(entries[0].Body), " 900") || n.engine.Histories().Stats("small").Entries != 1 {
+			n.t.Errorf("%d entries are left of the large history, and %d of the small one", len(entries), n.engine.Histories().Stats("small").Entries)
 		}
 
 		n.send("last")
 		n.engine.BlockProducers(core.ErrDiskFull)
-		if got := n.consume("q"); len(got) != 1 || n.engine.SkippedHistoryEntries() != 1 {
-			n.t.Errorf("on a full disk, %d messages were consumed and %d entries skipped", len(got), n.engine.SkippedHistoryEntries())
+		if got := n.consume("q"); len(got) != 1 || n.engine.Histories().Skipped() != 1 {
+			n.t.Errorf("on a full disk, %d messages were consumed and %d entries skipped", len(got), n.engine.Histories().Skipped())
 		}
 	})
 }

@@ -37,7 +37,6 @@ func (r JobRange) includes(e *Engine, j *jobEntry) bool {
 const maxSortedJobs = 1 << 14
 
 var (
-	errJobShard = fmt.Errorf("%w: jobs can be listed and removed only on shard 0; connect to that shard", ErrCrossShard)
 	// These errors do not name the destination, which may belong to another user.
 	errJobsElsewhere = fmt.Errorf("%w: other shards hold delayed messages, which cannot be listed or removed as jobs",
 		ErrCrossShard)
@@ -56,7 +55,8 @@ var (
 // and with ErrCrossShard if the job may be on another shard.
 func (c *Client) RemoveJob(ctx context.Context, id string) error {
 	e := c.engine
-	if err := e.jobs.beginAction(ctx); err != nil {
+	jobs, err := c.beginJobAction(ctx)
+	if err != nil {
 		return err
 	}
 	id = message.NormalizeJobID([]byte(id))
@@ -70,37 +70,38 @@ func (c *Client) RemoveJob(ctx context.Context, id string) error {
 	if found, err := remove(); found || err != nil {
 		return err
 	}
-	if err := e.jobs.backfill(ctx); err != nil {
+	if err := jobs.backfill(ctx); err != nil {
 		return err
 	}
-	id = cmp.Or((*e.jobs.aliases.Load())[id], id)
+	id = e.schedules.resolveAlias(id)
 	if found, err := remove(); found || err != nil {
 		return err
 	}
-	if _, err := e.OperatorSchedule(ctx, id); !errors.Is(err, ErrNoSchedule) {
+	if _, err := e.schedules.Named(ctx, id); !errors.Is(err, ErrNoSchedule) {
 		return cmp.Or(err, errNamedJob)
 	}
-	return e.jobs.checkOtherShards(ctx, func(string) bool { return true })
+	return jobs.checkOtherShards(ctx, func(string) bool { return true })
 }
 
 // RemoveJobs removes the jobs of the client's user within a range, and waits until that is durable. It then fails if the user
 // may have further jobs that it cannot reach.
 func (c *Client) RemoveJobs(ctx context.Context, r JobRange) error {
 	e := c.engine
-	if err := e.jobs.beginAction(ctx); err != nil {
+	jobs, err := c.beginJobAction(ctx)
+	if err != nil {
 		return err
 	}
-	if err := e.jobs.backfill(ctx); err != nil {
+	if err := jobs.backfill(ctx); err != nil {
 		return err
 	}
 	mayWrite := func(queue string) bool { return c.checkQueue(access.Write, queue) == nil }
 	var incomplete error
-	_, err := c.removeJobs(ctx, delayedRecordPrefix, scheduleRecordPrefix, func(j *jobEntry) bool {
+	_, err = c.removeJobs(ctx, delayedRecordPrefix, scheduleRecordPrefix, func(j *jobEntry) bool {
 		if !r.includes(e, j) {
 			return false
 		}
 		if j.unattributed && incomplete == nil && mayWrite(j.holder) {
-			if s, err := e.jobs.pending(j); s != nil || err != nil {
+			if s, err := jobs.pending(j); s != nil || err != nil {
 				incomplete = errUnattributedJobs
 			}
 		}
@@ -109,28 +110,29 @@ func (c *Client) RemoveJobs(ctx context.Context, r JobRange) error {
 	if err := cmp.Or(err, incomplete); err != nil {
 		return err
 	}
-	return e.jobs.checkOtherShards(ctx, mayWrite)
+	return jobs.checkOtherShards(ctx, mayWrite)
 }
 
 // VisitJobs visits the jobs within a range whose destinations the client may read, in the order of their next runs. It
 // returns the first error of visit. If another shard may hold such a job, it visits none and fails with ErrCrossShard.
 func (c *Client) VisitJobs(ctx context.Context, r JobRange, visit func(Job) error) error {
 	e := c.engine
-	if err := e.jobs.beginAction(ctx); err != nil {
+	jobs, err := c.beginJobAction(ctx)
+	if err != nil {
 		return err
 	}
 	mayRead := func(queue string) bool { return Target{Queue: queue}.ReadableBy(c) }
-	if err := e.jobs.checkOtherShards(ctx, mayRead); err != nil {
+	if err := jobs.checkOtherShards(ctx, mayRead); err != nil {
 		return err
 	}
-	if err := e.jobs.backfill(ctx); err != nil {
+	if err := jobs.backfill(ctx); err != nil {
 		return err
 	}
 	selects := func(j *jobEntry) bool { return r.includes(e, j) && c.seesJob(j) }
 	for after := new(jobEntry); ; {
-		page, err := e.jobs.earliest(ctx, after, selects)
+		page, err := jobs.earliest(ctx, after, selects)
 		for i := 0; i < len(page) && err == nil; i++ {
-			err = e.jobs.visit(ctx, page[i], visit)
+			err = jobs.visit(ctx, page[i], visit)
 		}
 		if err != nil || len(page) < maxSortedJobs {
 			return err
@@ -213,7 +215,7 @@ func (r *jobRemoval) add(ctx context.Context, j *jobEntry) error {
 	}
 	if holdsSchedules(j.holder) {
 		schedule, _, _ := decodeSchedule(s)
-		e.noteRun(j.holder, &schedule, nil)
+		e.schedules.noteRun(j.holder, &schedule, nil)
 	}
 	if err := j.deleteIn(r.tx); err != nil || len(r.tx.ops) < schedulerBatch {
 		return err
@@ -261,15 +263,16 @@ func (t Target) writePermission() Permission {
 	return OnQueue(access.Write, t.Queue)
 }
 
-// beginAction waits until the index has the jobs that were sent before.
-func (x *jobIndex) beginAction(ctx context.Context) error {
-	if x.engine.shard != HomeShard {
-		return errJobShard
+// beginJobAction returns the index once it has the jobs that were sent before. The caller authorizes each job that it finds.
+func (c *Client) beginJobAction(ctx context.Context) (*jobIndex, error) {
+	jobs, err := c.unchecked().jobs()
+	if err != nil {
+		return nil, err
 	}
-	if err := x.engine.suspended(); err != nil {
-		return err
+	if err := c.engine.suspended(); err != nil {
+		return nil, err
 	}
-	return x.engine.readBarrier(ctx)
+	return jobs, c.engine.readBarrier(ctx)
 }
 
 // walkPaused is like walk for the schedules in one queue, none of which runs until finish has returned.

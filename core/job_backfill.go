@@ -37,7 +37,7 @@ func (x *jobIndex) loadCompleteness(limit Seq) {
 // such a release has been the primary, or after a salvage.
 func (x *jobIndex) backfill(ctx context.Context) error {
 	e := x.engine
-	if err := x.indexSchedules(ctx); err != nil {
+	if err := e.schedules.index(ctx); err != nil {
 		return err
 	}
 	x.backfilling.Lock()
@@ -52,23 +52,6 @@ func (x *jobIndex) backfill(ctx context.Context) error {
 		x.wakeSweep()
 	}
 	return err
-}
-
-// indexSchedules is like backfill, but only for schedules. Each engine reads them once.
-func (x *jobIndex) indexSchedules(ctx context.Context) error {
-	e := x.engine
-	if e.shard != HomeShard {
-		return errScheduleShard
-	}
-	if x.aliases.Load() != nil {
-		return e.life.CheckServing()
-	}
-	aliases := map[string]string{}
-	if err := x.backfillQueues(ctx, scheduleQueue, aliases); err != nil {
-		return err
-	}
-	x.aliases.Store(&aliases)
-	return nil
 }
 
 // backfillQueues adds the missing records for the queues whose names have the prefix.

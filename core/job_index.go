@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
@@ -31,12 +30,9 @@ const (
 // jobIndex finds jobs by their IDs. A record is stored in the same commit as its message, but counts only while the message
 // is pending. A background sweep deletes the other records, so the many ways in which a message can end need not know of them.
 type jobIndex struct {
-	engine  *Engine
-	changed chan struct{} // signaled when a sweep may have new work
-	// aliases is nil until indexSchedules has finished. Version 0.2.0 gave schedules other names than their senders'
-	// JMSMessageIDs, so it maps those IDs to the names.
-	aliases     atomic.Pointer[map[string]string]
-	backfilling sync.Mutex // keeps concurrent requests from each reading all delayed messages
+	engine      *Engine
+	changed     chan struct{} // signaled when a sweep may have new work
+	backfilling sync.Mutex    // keeps concurrent requests from each reading all delayed messages
 }
 
 func newJobIndex(e *Engine) *jobIndex { return &jobIndex{engine: e, changed: make(chan struct{}, 1)} }

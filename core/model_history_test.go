@@ -116,7 +116,7 @@ func (r *modelRun) recountHistory(q *mQueue, refs map[core.QID]uint64) {
 		stored++
 		r.refers(q, rec, refs)
 	})
-	if counted := r.n.engine.History(q.name).Entries; err != nil || stored != len(found) || counted != int64(stored) {
+	if counted := r.n.engine.Histories().Stats(q.name).Entries; err != nil || stored != len(found) || counted != int64(stored) {
 		r.failf("the history of %s stores %d entries, counts %d and shows %d (error %v)", q.name, stored, counted, len(found), err)
 	}
 }

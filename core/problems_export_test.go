@@ -21,3 +21,6 @@ func (c *Client) StoreUncheckedSchedule(ctx context.Context, s Schedule) error {
 	_, err = tx.Commit(ctx)
 	return err
 }
+
+// SchedulesOf is like Engine.Schedules on the home shard.
+func SchedulesOf(e *Engine) *Schedules { return e.schedules }

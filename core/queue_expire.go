@@ -167,7 +167,7 @@ func (s *expirySweep) visit(name string, qid QID) error {
 // sweepQueue expires a queue's old messages. It loads the queue only if a message may have expired. It returns the enqueue
 // time of the oldest message, or 0 if unknown.
 func (e *Engine) sweepQueue(name string, qid QID, head int64) int64 {
-	if e.isHistory(name) && e.syncHistory(name) != nil {
+	if e.histories.isHistory(name) && e.histories.syncRetention(name) != nil {
 		return head
 	}
 	q := e.queues.acquire(name)

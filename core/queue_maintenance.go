@@ -59,7 +59,7 @@ func (t *maintenance) run() {
 			return
 		}
 		if t.q.lacksHistory() { // the change of settings that has started this task may also have turned the history on
-			t.q.engine.createHistory(t.q)
+			t.q.engine.histories.create(t.q)
 		}
 		t.trimStep()
 		if job != nil {

@@ -160,7 +160,7 @@ func (e *Engine) acquireAsIs(name string) (q *queue, loaded bool, err error) {
 		e.queues.loadMu.Unlock()
 	}
 	if err == nil && q.lacksHistory() {
-		e.createHistory(q)
+		e.histories.create(q)
 	}
 	return q, loaded, err
 }
@@ -204,7 +204,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 	}
 	q = e.newQueue(rec, qid, st, false)
 	q.redeliverBelow = min(st.Watermark, e.queues.uncleanBelow)
-	e.openHistory(q)
+	e.histories.open(q)
 	q.ref()
 	e.queues.add(q)
 	return q, nil

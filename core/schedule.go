@@ -251,7 +251,7 @@ func (c *Client) prepareSchedule(s Schedule, m Message) (_ txOp, trace publishTr
 	if err != nil {
 		return txOp{}, trace, err
 	}
-	cfg, err := e.targetConfig(&s)
+	cfg, err := e.schedules.targetConfig(&s)
 	if err != nil {
 		return txOp{}, trace, err
 	}
@@ -270,29 +270,29 @@ func (c *Client) checkScheduleTarget(s *Schedule) error {
 	if c.ReservedQueue(s.Queue) || strings.HasPrefix(s.Topic, replyTopicPrefix) {
 		return fmt.Errorf("%w: a schedule cannot send to a temporary or internal destination", ErrInvalidArgument)
 	}
-	if err := c.Authorize(Target{Queue: s.Queue, Topic: s.Topic}.writePermission()); err != nil {
+	allowed, err := c.permitUnless(c.Authorize(Target{Queue: s.Queue, Topic: s.Topic}.writePermission()), s.Queue)
+	if err != nil {
 		return err
 	}
-	if c.engine.shard != HomeShard {
-		return errScheduleShard
-	}
-	if _, err := c.engine.targetConfig(s); err != nil {
+	schedules, err := allowed.schedules()
+	if err != nil {
 		return err
 	}
-	if err := c.engine.checkDialect(s); err != nil {
+	if _, err := schedules.targetConfig(s); err != nil {
+		return err
+	}
+	if err := schedules.checkDialect(s); err != nil {
 		return err
 	}
 	return c.engine.RequireFormat()
 }
 
-var errScheduleShard = fmt.Errorf("%w: schedules and their queues must be on shard 0; connect to that shard", ErrCrossShard)
-
 // targetConfig returns the settings of the schedule's queue, or the zero value for a topic.
-func (e *Engine) targetConfig(s *Schedule) (*settings.QueueConfig, error) {
+func (x *Schedules) targetConfig(s *Schedule) (*settings.QueueConfig, error) {
 	if s.Queue == "" {
 		return new(settings.QueueConfig), nil
 	}
-	rec, err := e.queueRecord(s.Queue)
+	rec, err := x.engine.queueRecord(s.Queue)
 	if err != nil {
 		return nil, err
 	}
@@ -355,7 +355,7 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 		by.Serial = true
 	}
 	if by.Disabled() {
-		by.engine.noteRun(queue, &stored, nil)
+		by.engine.schedules.noteRun(queue, &stored, nil)
 		s.retry(queue, d)
 		return nil
 	}
@@ -374,7 +374,7 @@ func (s *scheduler) runSchedule(queue string, d *Delivery) error {
 	if err == nil {
 		err = stored.commitSuccessor(tx, queue, d, m, after)
 	}
-	by.engine.noteRun(queue, &stored, err)
+	by.engine.schedules.noteRun(queue, &stored, err)
 	switch {
 	case errors.Is(err, ErrNotHeld): // the schedule has been replaced or removed
 	case err != nil:
@@ -412,7 +412,7 @@ func (s *storedSchedule) addRun(tx *Tx, m Message, due int64) error {
 		tx.copies++
 		return tx.add(txOp{topic: new(s.topicPublish(run))}, 1)
 	}
-	cfg, err := tx.client.engine.targetConfig(&s.Schedule)
+	cfg, err := tx.client.engine.schedules.targetConfig(&s.Schedule)
 	if err != nil {
 		return withDestination(err, "queue", s.Queue)
 	}

@@ -37,11 +37,11 @@ func cutDialect(attributes []Attribute) (_ []Attribute, dialect string) {
 }
 
 // checkDialect refuses a schedule that a node with v0.2.0 would run at other times, or not at all, if it became the primary.
-func (e *Engine) checkDialect(s *Schedule) error {
-	if s.Cron == "" || s.Dialect == cronexpr.Legacy || e.format.checkDialects == nil {
+func (x *Schedules) checkDialect(s *Schedule) error {
+	if s.Cron == "" || s.Dialect == cronexpr.Legacy || x.checkDialects == nil {
 		return nil
 	}
-	err := e.format.checkDialects()
+	err := x.checkDialects()
 	if err == nil || cronexpr.SameAsLegacy(s.Cron, s.Zone, s.Dialect) {
 		return nil
 	}
@@ -50,8 +50,8 @@ func (e *Engine) checkDialect(s *Schedule) error {
 
 // DialectFor returns the dialect in which an operator's schedule is saved if the operator names none. An edit that keeps
 // the expression must keep its times, and therefore its dialect. Any other expression is in DialectCrontab.
-func (e *Engine) DialectFor(ctx context.Context, name, expression string) (string, error) {
-	switch old, err := e.OperatorSchedule(ctx, name); {
+func (x *Schedules) DialectFor(ctx context.Context, name, expression string) (string, error) {
+	switch old, err := x.Named(ctx, name); {
 	case err != nil && !errors.Is(err, ErrNoSchedule):
 		return "", err
 	case err == nil && old.Cron == expression:

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/failures"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/cronexpr"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -16,25 +15,25 @@ func (s *Schedule) failureID(holder string) string {
 	return strings.Join([]string{holder, s.Name, s.Queue, s.Topic}, "\x00")
 }
 
-// ScheduleFailure returns why the due run of a schedule is delayed, or "" if it is not.
-func (e *Engine) ScheduleFailure(s NamedSchedule) string {
+// Failure returns why the due run of a schedule is delayed, or "" if it is not.
+func (x *Schedules) Failure(s NamedSchedule) string {
 	holder := namedScheduleQueue
 	if s.ByClient {
 		holder = userQueueName(scheduleQueue, s.User)
 	}
-	if p, found := e.failures.Latest(failures.Schedule, s.failureID(holder)); found {
+	if p, found := x.failures.Latest(failures.Schedule, s.failureID(holder)); found {
 		return p.Statement()
 	}
 	return ""
 }
 
 // noteRun records the outcome of a run of a schedule that the named queue holds.
-func (e *Engine) noteRun(holder string, s *storedSchedule, err error) {
+func (x *Schedules) noteRun(holder string, s *storedSchedule, err error) {
 	if err == nil || errors.Is(err, ErrNotHeld) {
-		e.failures.Clear(failures.Schedule, s.failureID(holder))
+		x.failures.Clear(failures.Schedule, s.failureID(holder))
 		return
 	}
-	e.failures.Fail(failures.Schedule, s.failureID(holder), func() failures.Failure {
+	x.failures.Fail(failures.Schedule, s.failureID(holder), func() failures.Failure {
 		f := failures.Failure{Subject: fmt.Sprintf("the schedule %.200q", s.Name), Queues: []string{holder, s.Queue}}
 		if s.by != nil && s.by.Name != "" {
 			f.Subject += fmt.Sprintf(" of user %.100q", s.by.Name)
@@ -65,21 +64,4 @@ func (s *Schedule) diagnose(err error) (cause, detail, remedy string) {
 		return "its " + destination + " is full", "", "consume its messages or raise its limit"
 	}
 	return "its " + destination + " refuses the message", withNames(err), "remove the cause of that error"
-}
-
-// noteDelayedPublish records the outcome of publishing a delayed topic message that the named queue holds.
-func (e *Engine) noteDelayedPublish(holder, topic string, err error) {
-	if err == nil {
-		e.failures.Clear(failures.Schedule, holder+"\x00"+topic)
-		return
-	}
-	e.failures.Fail(failures.Schedule, holder+"\x00"+topic, func() failures.Failure {
-		return failures.Failure{
-			Subject: fmt.Sprintf("delayed messages for the topic %.200q", match.HideToken(topic)),
-			Cause:   "are due, but cannot be published",
-			Detail:  withNames(err),
-			Remedy:  "make room in the subscribers' queues or on the disk; the broker keeps trying",
-			Queues:  []string{holder},
-		}
-	})
 }

@@ -19,7 +19,7 @@ type NamedSchedule struct {
 	User     string // that client's user
 }
 
-// SizeBytes returns what an operator's schedule adds to the size of all; see [Engine.CheckScheduleRoom].
+// SizeBytes returns what an operator's schedule adds to the size of all; see [Schedules.CheckRoom].
 func (s *NamedSchedule) SizeBytes() int {
 	return (&storedSchedule{Schedule: s.Schedule}).encode(s.Message).CountedBytes()
 }
@@ -56,7 +56,7 @@ func (c *Client) VisitSchedules(ctx context.Context, from string, visit func(Nam
 			return nil
 		}
 		visited = append(visited, j.holder)
-		found, err := e.readSchedules(ctx, j.holder, id)
+		found, err := e.schedules.read(ctx, j.holder, id)
 		for _, s := range found {
 			more = visit(s) && more
 		}
@@ -68,15 +68,15 @@ func (c *Client) VisitSchedules(ctx context.Context, from string, visit func(Nam
 	return err
 }
 
-// OperatorSchedule returns the schedule that [Client.PutSchedule] has stored under a name, or ErrNoSchedule.
-func (e *Engine) OperatorSchedule(ctx context.Context, name string) (NamedSchedule, error) {
+// Named returns the schedule that [Client.PutSchedule] has stored under a name, or ErrNoSchedule.
+func (x *Schedules) Named(ctx context.Context, name string) (NamedSchedule, error) {
 	if !scheduleName.MatchString(name) {
 		return NamedSchedule{}, ErrNoSchedule
 	}
-	if err := e.jobs.indexSchedules(ctx); err != nil {
+	if err := x.index(ctx); err != nil {
 		return NamedSchedule{}, err
 	}
-	found, err := e.readSchedules(ctx, namedScheduleQueue, name)
+	found, err := x.read(ctx, namedScheduleQueue, name)
 	if len(found) == 0 {
 		return NamedSchedule{}, cmp.Or(err, ErrNoSchedule)
 	}
@@ -85,7 +85,11 @@ func (e *Engine) OperatorSchedule(ctx context.Context, name string) (NamedSchedu
 
 // scheduleQueues returns the sorted names of the queues whose schedules c may manage, once the index has those schedules.
 func (c *Client) scheduleQueues(ctx context.Context) (queues []string, _ error) {
-	if err := c.engine.jobs.indexSchedules(ctx); err != nil {
+	schedules, err := c.unchecked().schedules() // a client needs no permission for its own schedules
+	if err != nil {
+		return nil, err
+	}
+	if err := schedules.index(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.engine.readBarrier(ctx); err != nil {
@@ -95,7 +99,7 @@ func (c *Client) scheduleQueues(ctx context.Context) (queues []string, _ error) 
 	if all {
 		prefix = scheduleQueue
 	}
-	err := c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
+	err = c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 		if all || name == prefix {
 			queues = append(queues, name)
 		}
@@ -104,18 +108,18 @@ func (c *Client) scheduleQueues(ctx context.Context) (queues []string, _ error) 
 	return queues, err
 }
 
-// readSchedules returns a queue's schedules with the given job ID. It pauses the queue only if one of them may just have run.
-func (e *Engine) readSchedules(ctx context.Context, queue, id string) (found []NamedSchedule, _ error) {
+// read returns a queue's schedules with the given job ID. It pauses the queue only if one of them may just have run.
+func (x *Schedules) read(ctx context.Context, queue, id string) (found []NamedSchedule, _ error) {
 	read := func() (complete bool, _ error) {
 		found = nil
-		return e.visitSchedules(ctx, queue, id, func(s *foundSchedule) error {
+		return x.visit(ctx, queue, id, func(s *foundSchedule) error {
 			found = append(found, s.named())
 			return nil
 		})
 	}
 	complete, err := read()
 	if err == nil && !complete {
-		err = e.scheduler.pausedAndStored(ctx, queue, func() error {
+		err = x.engine.scheduler.pausedAndStored(ctx, queue, func() error {
 			_, err := read()
 			return err
 		})
@@ -143,9 +147,9 @@ func (s *foundSchedule) named() NamedSchedule {
 	return named
 }
 
-// visitSchedules visits a queue's schedules with the given job ID, or all if that is empty. Call jobIndex.indexSchedules
+// visit visits a queue's schedules with the given job ID, or all if that is empty. Call index
 // first. Unless the queue is paused, a schedule that runs meanwhile may be missed, and complete is then false.
-func (e *Engine) visitSchedules(
+func (x *Schedules) visit(
 	ctx context.Context, queue, id string, visit func(*foundSchedule) error,
 ) (complete bool, _ error) {
 	prefix := scheduleRecordPrefix
@@ -153,11 +157,11 @@ func (e *Engine) visitSchedules(
 		prefix = schedulePrefix(id)
 	}
 	complete = true
-	err := e.jobs.walk(ctx, prefix, func(j *jobEntry) error {
+	err := x.engine.jobs.walk(ctx, prefix, func(j *jobEntry) error {
 		if j.holder != queue {
 			return nil
 		}
-		stored, err := e.jobs.pending(j)
+		stored, err := x.engine.jobs.pending(j)
 		if stored == nil && err == nil {
 			complete = false
 			return nil

@@ -72,7 +72,7 @@ func TestSchedulesOfAnEarlierReleaseAreReplacedAndRemoved(t *testing.T) {
 		n.ok(n.as("operator").RemoveSchedule(t.Context(), "b"))
 		n.hasJobRecords(1)
 		forgetIndex()
-		if s, err := n.engine.OperatorSchedule(t.Context(), "a"); string(s.Message.Body) != "new" || err != nil {
+		if s, err := core.SchedulesOf(n.engine).Named(t.Context(), "a"); string(s.Message.Body) != "new" || err != nil {
 			t.Errorf("the schedule is %+v, %v", s, err)
 		}
 		n.listsSchedules("", 9, "a:")

@@ -38,17 +38,17 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	if err != nil {
 		return false, err
 	}
-	if err := c.engine.jobs.indexSchedules(ctx); err != nil {
+	if err := c.engine.schedules.index(ctx); err != nil {
 		return false, err
 	}
 	err = c.engine.scheduler.pausedAndStored(ctx, op.queue, func() error {
 		tx := c.engine.broker.Begin()
 		var current any
-		_, err := c.engine.visitSchedules(ctx, op.queue, s.Name, func(old *foundSchedule) error {
+		_, err := c.engine.schedules.visit(ctx, op.queue, s.Name, func(old *foundSchedule) error {
 			current = old.named()
 			sameTimes := old.Cron == s.Cron && old.Zone == s.Zone && old.Dialect == s.Dialect
 			if old.Queue != s.Queue || old.Topic != s.Topic || !sameTimes {
-				c.engine.noteRun(op.queue, &old.storedSchedule, nil) // the delayed run is replaced
+				c.engine.schedules.noteRun(op.queue, &old.storedSchedule, nil) // the delayed run is replaced
 			}
 			op.schedule.replaces = true
 			if s.Cron != "" && sameTimes {
@@ -72,9 +72,9 @@ func (c *Client) PutSchedule(ctx context.Context, s Schedule, m Message) (create
 	return err == nil && !op.schedule.replaces, err
 }
 
-// CheckScheduleRoom returns ErrInvalidArgument if operators cannot add that many schedules, or that much to their total size.
-func (e *Engine) CheckScheduleRoom(count int, bytes int64) error {
-	stats, err := e.stats(namedScheduleQueue)
+// CheckRoom returns ErrInvalidArgument if operators cannot add that many schedules, or that much to their total size.
+func (x *Schedules) CheckRoom(count int, bytes int64) error {
+	stats, err := x.engine.stats(namedScheduleQueue)
 	if err != nil && !errors.Is(err, ErrNoQueue) {
 		return err
 	}
@@ -134,11 +134,11 @@ func (c *Client) removeSchedules(ctx context.Context, id string, accept func(Nam
 	for _, queue := range queues {
 		err := e.scheduler.pausedAndStored(ctx, queue, func() error {
 			tx := e.broker.Begin()
-			_, err := e.visitSchedules(ctx, queue, id, func(s *foundSchedule) error {
+			_, err := e.schedules.visit(ctx, queue, id, func(s *foundSchedule) error {
 				if !accept(s.named()) {
 					return nil
 				}
-				e.noteRun(queue, &s.storedSchedule, nil)
+				e.schedules.noteRun(queue, &s.storedSchedule, nil)
 				return s.entry.deleteIn(tx)
 			})
 			if err != nil || len(tx.ops) == 0 {

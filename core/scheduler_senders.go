@@ -11,8 +11,9 @@ import (
 
 // replaceSenders replaces the users of the schedules or delayed messages in one of the scheduler's queues. Each keeps the time
 // at which it is due.
-func (e *Engine) replaceSenders(ctx context.Context, queue string, replace func(access.User) access.User) error {
-	return e.scheduler.paused(ctx, queue, func() (err error) {
+func (s *scheduler) replaceSenders(ctx context.Context, queue string, replace func(access.User) access.User) error {
+	e := s.client.engine
+	return s.paused(ctx, queue, func() (err error) {
 		o := SearchOptions{Limit: schedulerBatch, Filter: inspect.Filter{States: inspect.States()}}
 		for page := (SearchPage{More: true}); page.More; o.After = page.Next {
 			if err := e.readBarrier(ctx); err != nil { // a search finds only durable messages
@@ -22,7 +23,7 @@ func (e *Engine) replaceSenders(ctx context.Context, queue string, replace func(
 				return err
 			}
 			for i := range page.Messages {
-				if err := e.replaceSender(queue, &page.Messages[i], replace); err != nil {
+				if err := s.replaceSender(queue, &page.Messages[i], replace); err != nil {
 					return err
 				}
 			}
@@ -32,18 +33,18 @@ func (e *Engine) replaceSenders(ctx context.Context, queue string, replace func(
 }
 
 // replaceSender replaces one message by a copy with another user. It does not wait for the commit.
-func (e *Engine) replaceSender(queue string, old *Peeked, replace func(access.User) access.User) error {
-	m := e.withSender(&old.Stored, replace)
+func (s *scheduler) replaceSender(queue string, old *Peeked, replace func(access.User) access.User) error {
+	m := s.withSender(&old.Stored, replace)
 	if m == nil {
 		return nil
 	}
-	job, err := readJobEntry(e.store, queue, jobIDOf(queue, &old.Stored), old.Seq)
+	job, err := readJobEntry(s.client.engine.store, queue, jobIDOf(queue, &old.Stored), old.Seq)
 	if err != nil {
 		return err
 	}
 	m.Job = job != nil
 	m.Internal = true
-	tx := e.broker.Begin()
+	tx := s.client.Begin()
 	tx.sends++
 	tx.alreadyStored = true
 	successor := txOp{queue: queue, msg: m, schedule: &scheduleOp{due: int64(old.Place.N), replaces: true}}
@@ -54,27 +55,27 @@ func (e *Engine) replaceSender(queue string, old *Peeked, replace func(access.Us
 	}
 	if errors.Is(err, ErrTooLarge) {
 		// The message of a removed user would be discarded when it is due. It must not keep the name blocked until then.
-		e.broker.Discards().AddInQueue(discard.Denied, queue, 1)
-		return settleAndCommit(e.broker.Begin(), queue, deletion)
+		s.client.Discards().AddInQueue(discard.Denied, queue, 1)
+		return settleAndCommit(s.client.Begin(), queue, deletion)
 	}
 	return err
 }
 
 // withSender returns a schedule or a delayed topic message with its user replaced, or nil if that changes nothing.
-func (e *Engine) withSender(stored *Stored, replace func(access.User) access.User) *Message {
+func (s *scheduler) withSender(stored *Stored, replace func(access.User) access.User) *Message {
 	keeps := func(u *access.User) bool { return u == nil || replace(*u).Equal(*u) }
-	if s, m, ok := decodeSchedule(stored); ok {
-		if keeps(s.by) {
+	if schedule, m, ok := decodeSchedule(stored); ok {
+		if keeps(schedule.by) {
 			return nil
 		}
-		s.by = new(replace(*s.by))
-		return s.encode(m)
+		schedule.by = new(replace(*schedule.by))
+		return schedule.encode(m)
 	}
-	p := e.scheduler.decodeDelayedPublish(stored)
+	p := s.decodeDelayedPublish(stored)
 	if p == nil || keeps(p.by.User()) {
 		return nil
 	}
-	p.by = e.actAs(replace(*p.by.User()))
+	p.by = s.actAs(replace(*p.by.User()))
 	m := republished(stored)
 	m.Topic = p.Topic
 	m.Attributes[len(m.Attributes)-1] = encodeDelayedPublish(p)

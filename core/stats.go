@@ -297,7 +297,9 @@ func maxIdleMeters(bindingBytes int64) int {
 }
 
 // monitored reports whether a queue is in the meter table. Histories and schedules are not messages that wait for a consumer.
-func (e *Engine) monitored(name string) bool { return !e.isHistory(name) && !holdsSchedules(name) }
+func (e *Engine) monitored(name string) bool {
+	return !e.histories.isHistory(name) && !holdsSchedules(name)
+}
 
 // scanMeters adds the stored queues to the meter table. After a complete scan, further calls do nothing. After a
 // failure, the next call resumes the scan.

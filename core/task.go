@@ -255,19 +255,22 @@ func decodeMoveTask(b []byte) (*moveTask, error) {
 	return t, nil
 }
 
-// taskTable holds the active and recently finished move tasks. Its mutex must be taken after all other engine locks.
+// taskTable starts, cancels and stores the move tasks, and holds the active and recently finished ones.
+// Its mutex must be taken after all other engine locks.
 type taskTable struct {
+	engine *Engine
+
 	mu       sync.Mutex
 	bySource map[QID][]*moveTask // by Queue.ID, oldest first
 	active   map[*moveTask]struct{}
 }
 
+func newTaskTable(e *Engine) *taskTable {
+	return &taskTable{engine: e, bySource: make(map[QID][]*moveTask), active: make(map[*moveTask]struct{})}
+}
+
 // addLocked appends t to the tasks of its source.
 func (m *taskTable) addLocked(t *moveTask) {
-	if m.bySource == nil {
-		m.bySource = make(map[QID][]*moveTask)
-		m.active = make(map[*moveTask]struct{})
-	}
 	m.bySource[t.source] = append(m.bySource[t.source], t)
 	if t.State.Active() {
 		m.active[t] = struct{}{}
@@ -277,12 +280,13 @@ func (m *taskTable) addLocked(t *moveTask) {
 // beginLocked checks that a new task may start. It fails if the node or the user has too many active tasks.
 //
 // A queue can have one task that moves and one that deletes, and so can its history. Two moves could reorder a FIFO group between them.
-func (m *taskTable) beginLocked(source QID, task *MoveTask, hasShare bool) error {
+func (m *taskTable) beginLocked(source QID, task *MoveTask) error {
 	for _, t := range m.bySource[source] {
 		if t.State.Active() && t.Delete == task.Delete && t.History == task.History {
 			return ErrMoveActive
 		}
 	}
+	hasShare := m.engine.hasShare(task.By)
 	own := 0
 	for t := range m.active {
 		if hasShare && t.By != nil && t.By.Name == task.By.Name {
@@ -378,42 +382,42 @@ func (m *taskTable) update(batch *commit.Batch, t *moveTask, edit func(t *moveTa
 	return true
 }
 
-// loadMoves reads the stored tasks and resumes the unfinished ones.
-func (e *Engine) loadMoves() error {
+// load reads the stored tasks and resumes the unfinished ones.
+func (m *taskTable) load() error {
 	var bad error
-	err := e.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
+	err := m.engine.store.Records(moveTaskPrefix, "", func(_ string, value []byte) bool {
 		var t *moveTask
 		if t, bad = decodeMoveTask(value); bad == nil {
-			e.tasks.addLocked(t) // no lock is needed during startup
+			m.addLocked(t) // no lock is needed during startup
 		}
 		return bad == nil
 	})
 	if err = cmp.Or(err, bad); err != nil {
 		return err
 	}
-	for _, tasks := range e.tasks.bySource {
+	for _, tasks := range m.bySource {
 		for _, t := range tasks {
-			if err := e.redactStoredTask(t); err != nil {
+			if err := m.redactStored(t); err != nil {
 				return err
 			}
 			if t.State == MoveCancelling {
 				t.stopLocked()
 			}
 			if t.State.Active() {
-				e.life.Background(func() { e.runMove(t, nil) })
+				m.engine.life.Background(func() { m.run(t, nil) })
 			}
 		}
 	}
 	return nil
 }
 
-// startMove starts a task that has passed Client.checkMove, and waits until it is durable.
-func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error) {
+// start starts a task that has passed Client.checkMove, and waits until it is durable.
+func (m *taskTable) start(ctx context.Context, c *Client, o MoveOptions) (MoveTask, error) {
 	var started MoveTask
 	var done *commit.Result
-	err := e.withQueue(o.Source, func(q *queue) error {
+	err := m.engine.withQueue(o.Source, func(q *queue) error {
 		start := func(scanned *queue) (err error) {
-			started, done, err = scanned.startMoveLocked(e.newMove(c, o), q.id)
+			started, done, err = m.startIn(scanned, m.describe(c, o), q.id)
 			return err
 		}
 		if o.History {
@@ -428,18 +432,18 @@ func (e *Engine) startMove(ctx context.Context, c *Client, o MoveOptions) (MoveT
 	return started, done.Await(ctx)
 }
 
-// newMove describes a task that c starts now. It has no ID yet.
-func (e *Engine) newMove(c *Client, o MoveOptions) MoveTask {
+// describe describes a task that c starts now. It has no ID yet.
+func (m *taskTable) describe(c *Client, o MoveOptions) MoveTask {
 	o.SkipUnroutable = o.SkipUnroutable && o.Destination == ""
-	return MoveTask{MoveOptions: o, StartedAt: e.clock.Now(), By: c.User()}
+	return MoveTask{MoveOptions: o, StartedAt: m.engine.clock.Now(), By: c.User()}
 }
 
-// checkMoveTarget checks that the destination exists and differs from the source.
-func (e *Engine) checkMoveTarget(o *MoveOptions) error {
-	if _, err := e.queueRecord(o.Source); err != nil {
+// checkTarget checks that the destination exists and differs from the source.
+func (m *taskTable) checkTarget(o *MoveOptions) error {
+	if _, err := m.engine.queueRecord(o.Source); err != nil {
 		return err
 	}
-	to, err := e.acquire(o.Destination)
+	to, err := m.engine.acquire(o.Destination)
 	defer to.unref()
 	switch {
 	case errors.Is(err, ErrNoQueue):
@@ -458,10 +462,10 @@ func (e *Engine) checkMoveTarget(o *MoveOptions) error {
 	return nil
 }
 
-// startMoveLocked stores and starts a new task, and assigns it an ID unless it has one. It returns a copy, because the
-// task's goroutine modifies the original. The task reads q, and is listed under the source with the given ID.
-func (q *queue) startMoveLocked(task MoveTask, source QID) (MoveTask, *commit.Result, error) {
-	e := q.engine
+// startIn stores and starts a new task, and assigns it an ID unless it has one. It returns a copy, because the
+// task's goroutine modifies the original. The task reads q, which the caller has locked, and is listed under the source
+// with the given ID.
+func (m *taskTable) startIn(q *queue, task MoveTask, source QID) (MoveTask, *commit.Result, error) {
 	if q.memory != nil {
 		return MoveTask{}, nil, fmt.Errorf("%w: messages cannot be moved or deleted from a memory queue",
 			ErrInvalidArgument)
@@ -474,27 +478,27 @@ func (q *queue) startMoveLocked(task MoveTask, source QID) (MoveTask, *commit.Re
 	if task.Filter.IsZero() {
 		task.ToMove = min(max(task.ToExamine-q.leases.Held()-delayed, 0), cmp.Or(task.Limit, math.MaxInt64))
 	}
-	t, done, err := q.storeMoveLocked(&task, source)
+	t, done, err := m.store(q, &task, source)
 	if err != nil {
 		return MoveTask{}, nil, err
 	}
 	pending := q.journal.LastResult()
-	e.life.Background(func() { e.runMove(t, pending) })
+	m.engine.life.Background(func() { m.run(t, pending) })
 	return task, done, nil
 }
 
-// storeMoveLocked registers and stores a new task.
-func (q *queue) storeMoveLocked(task *MoveTask, source QID) (*moveTask, *commit.Result, error) {
-	e := q.engine
-	last := q.engine.seq.LastSeq()
+// store registers and stores a new task that reads q. The caller has locked q.
+func (m *taskTable) store(q *queue, task *MoveTask, source QID) (*moveTask, *commit.Result, error) {
+	e := m.engine
+	last := e.seq.LastSeq()
 	batch, err := e.seq.Begin()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer e.seq.End()
-	e.tasks.mu.Lock()
-	defer e.tasks.mu.Unlock()
-	if err := e.tasks.beginLocked(source, task, e.hasShare(task.By)); err != nil {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.beginLocked(source, task); err != nil {
 		return nil, nil, err
 	}
 	if task.ID == 0 {
@@ -507,22 +511,22 @@ func (q *queue) storeMoveLocked(task *MoveTask, source QID) (*moveTask, *commit.
 	if t.Delete && t.History {
 		e.bodies.EraseUnused(batch) // the filter cannot find the bodies of entries that have aged out
 	}
-	e.tasks.addLocked(t)
+	m.addLocked(t)
 	batch.Put(t.put())
-	e.tasks.trimLocked(batch, source)
+	m.trimLocked(batch, source)
 	return t, batch.Result(), nil
 }
 
-// cancelMoveByID implements Client.CancelMove on this shard.
-func (e *Engine) cancelMoveByID(ctx context.Context, c *Client, source string, id Seq) (int64, error) {
+// cancelByID implements Client.CancelMove on this shard.
+func (m *taskTable) cancelByID(ctx context.Context, c *Client, source string, id Seq) (int64, error) {
 	var moved int64
 	var done *commit.Result
-	err := e.withQueue(source, func(q *queue) (err error) {
-		t := e.tasks.find(q.id, id)
+	err := m.engine.withQueue(source, func(q *queue) (err error) {
+		t := m.find(q.id, id)
 		if t == nil {
 			return ErrNoMove
 		}
-		moved, done, err = e.cancelMove(t)
+		moved, done, err = m.cancel(t)
 		return err
 	})
 	if err != nil {
@@ -532,14 +536,14 @@ func (e *Engine) cancelMoveByID(ctx context.Context, c *Client, source string, i
 	return moved, done.Await(ctx)
 }
 
-// cancelMove asks a task to stop, or returns ErrNoMove if it is not running.
-func (e *Engine) cancelMove(t *moveTask) (moved int64, done *commit.Result, err error) {
-	batch, err := e.seq.Begin()
+// cancel asks a task to stop, or returns ErrNoMove if it is not running.
+func (m *taskTable) cancel(t *moveTask) (moved int64, done *commit.Result, err error) {
+	batch, err := m.engine.seq.Begin()
 	if err != nil {
 		return 0, nil, err
 	}
-	defer e.seq.End()
-	running := e.tasks.update(batch, t, func(t *moveTask) bool {
+	defer m.engine.seq.End()
+	running := m.update(batch, t, func(t *moveTask) bool {
 		if t.State != MoveRunning {
 			return false
 		}
@@ -554,15 +558,42 @@ func (e *Engine) cancelMove(t *moveTask) (moved int64, done *commit.Result, err 
 	return moved, batch.Result(), nil
 }
 
-// moveTasks implements Client.MoveTasks on this shard.
-func (e *Engine) moveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
+// listDurable implements Client.MoveTasks on this shard.
+func (m *taskTable) listDurable(ctx context.Context, source string, limit int) ([]MoveTask, error) {
 	var out []MoveTask
-	err := e.withQueue(source, func(q *queue) error {
-		out = e.tasks.list(q.id, limit)
+	err := m.engine.withQueue(source, func(q *queue) error {
+		out = m.list(q.id, limit)
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return out, e.seq.Barrier().Await(ctx)
+	return out, m.engine.seq.Barrier().Await(ctx)
+}
+
+// assignID gives a task its ID if it could start now. It stores nothing.
+func (m *taskTable) assignID(source QID, task *MoveTask) error {
+	batch, err := m.engine.seq.Begin()
+	if err != nil {
+		return err
+	}
+	defer m.engine.seq.End()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	task.ID = batch.TakeSeq()
+	return m.beginLocked(source, task)
+}
+
+// snapshot returns the present state of a task.
+func (m *taskTable) snapshot(t *moveTask) MoveTask {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return t.MoveTask
+}
+
+// report changes a task's counters. The next write stores them.
+func (m *taskTable) report(t *moveTask, edit func(*MoveProgress)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	edit(&t.MoveProgress)
 }

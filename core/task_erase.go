@@ -31,23 +31,23 @@ func PruneErased(store Store, write func(change.Edit) error) (incomplete bool, _
 // redactIfFinished forgets the filter's values once the task has no more use for them. It reports whether t has changed.
 func (t *moveTask) redactIfFinished() bool { return !t.State.Active() && t.Filter.Redact() }
 
-// redactStoredTask removes the filter that an earlier release has kept with a finished task.
-func (e *Engine) redactStoredTask(t *moveTask) error {
+// redactStored removes the filter that an earlier release has kept with a finished task.
+func (m *taskTable) redactStored(t *moveTask) error {
 	if !t.redactIfFinished() {
 		return nil
 	}
-	batch, err := e.seq.Begin()
+	batch, err := m.engine.seq.Begin()
 	if err != nil {
 		return err
 	}
-	defer e.seq.End()
+	defer m.engine.seq.End()
 	batch.Put(t.put())
 	return nil
 }
 
 // auditMatches records how many messages matched the filter of a task that has ended. Only the admin API offers filters,
 // and its entry for the task's start names the operator.
-func (e *Engine) auditMatches(t *MoveTask) {
+func (m *taskTable) auditMatches(t *MoveTask) {
 	if t.Filter.IsZero() {
 		return
 	}
@@ -58,5 +58,5 @@ func (e *Engine) auditMatches(t *MoveTask) {
 	if t.History {
 		entry.Resource += " (history)"
 	}
-	e.audit.Record(entry)
+	m.engine.audit.Record(entry)
 }

@@ -47,12 +47,13 @@ type moveStep struct {
 	failure MoveFailure
 }
 
-// runMove runs a move task until the task ends or the engine stops. An unfinished task resumes after a restart. The task
+// run runs a move task until the task ends or the engine stops. An unfinished task resumes after a restart. The task
 // first waits for the pending commit, which may be nil, because a scan sees only durable messages.
 //
 // Each step scans a part of the source queue without its lock. It then atomically updates the source queue, the
 // destination queues, and the task's counters and position.
-func (e *Engine) runMove(t *moveTask, pending *commit.Result) {
+func (m *taskTable) run(t *moveTask, pending *commit.Result) {
+	e := m.engine
 	r := &mover{moveTask: t, engine: e, advanced: e.clock.Advanced()}
 	if pending != nil && pending.Wait() != nil {
 		return
@@ -151,7 +152,7 @@ func (r *mover) finish(s MoveState, f MoveFailure) {
 		return true
 	})
 	e.seq.End()
-	e.auditMatches(&r.MoveTask)
+	e.tasks.auditMatches(&r.MoveTask)
 	if final.Delete {
 		e.life.Log.Info("message deletion finished", "queue", final.Source, "count", final.Moved)
 	}

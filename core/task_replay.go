@@ -68,8 +68,9 @@ func (r *mover) replayStep(limit int) moveStep {
 	return moveStep{}
 }
 
-// newHistoryReader returns a replay that is never started, for a caller that needs only the entries and their order.
-func (e *Engine) newHistoryReader(source string, f inspect.Filter) (*mover, error) {
+// newReader returns a replay that is never started, for a caller that needs only the entries and their order.
+func (h *Histories) newReader(source string, f inspect.Filter) (*mover, error) {
+	e := h.engine
 	f.From = cmp.Or(f.From, 1) // a task without a filter would fail at a damaged entry
 	matcher, err := f.Compile(e.clock.Now())
 	if err != nil {
@@ -91,13 +92,6 @@ func (r *mover) sortStep() error {
 		return r.findSpan()
 	}
 	return r.sortSpan()
-}
-
-// report changes the task's counters. The next write stores them.
-func (r *mover) report(edit func(*MoveProgress)) {
-	r.engine.tasks.mu.Lock()
-	defer r.engine.tasks.mu.Unlock()
-	edit(&r.MoveProgress)
 }
 
 // scanEntries runs one batch of a search of the history. It returns the matches that have not been replayed.
@@ -138,7 +132,7 @@ func (r *mover) findSpan() error {
 	order.examined += int64(scan.page.Examined)
 	order.matches += int64(len(found))
 	order.damaged += int64(scan.page.Damaged)
-	r.report(func(p *MoveProgress) {
+	r.engine.tasks.report(r.moveTask, func(p *MoveProgress) {
 		p.Examined = order.examined
 		// A damaged entry may have matched. A task that resumes still owes the entries that have left in the meantime.
 		due := max(p.Moved+p.Skipped+order.matches+order.damaged, p.ToMove)
@@ -172,7 +166,7 @@ func (r *mover) sortSpan() error {
 		from = scan.page.Next.Seq
 		more = scan.page.More
 	}
-	if size := r.engine.replayWindow; len(order.window) >= 2*size {
+	if size := r.engine.histories.replayWindow; len(order.window) >= 2*size {
 		slices.SortFunc(order.window, bySent)
 		order.windowEnd = order.window[size].sent
 		order.window = order.window[:size]

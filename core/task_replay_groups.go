@@ -14,13 +14,14 @@ import (
 // messages, and they have messages in the destination, in any state. If ctx ends first, it returns those that it has found with
 // the error. Only an operator may call it.
 func (c *Client) ReorderedGroups(ctx context.Context, o MoveOptions, limit int) (groups []string, _ error) {
-	if err := c.authorizeHistory(o.Source); err != nil {
+	h, err := c.authorizeHistory(o.Source)
+	if err != nil {
 		return nil, err
 	}
 	e := c.engine
 	o = o.WithDefaults()
 	var destination QID // 0 unless it is a FIFO queue with messages
-	err := e.withQueue(o.Destination, func(q *queue) error {
+	err = e.withQueue(o.Destination, func(q *queue) error {
 		if q.rec.Config.Kind == settings.KindFIFO && q.journal.State.Messages > 0 {
 			destination = q.journal.QID()
 		}
@@ -35,16 +36,16 @@ func (c *Client) ReorderedGroups(ctx context.Context, o MoveOptions, limit int) 
 	// Sorting costs several times as much as a scan, and matters only if the replay may end before a group's turn.
 	unlimited := o
 	unlimited.Limit = 0
-	groups, err = e.groupsInDestination(ctx, unlimited, destination, limit)
+	groups, err = h.groupsInDestination(ctx, unlimited, destination, limit)
 	if err != nil || len(groups) == 0 || o.Limit == 0 {
 		return groups, err
 	}
-	return e.groupsInDestination(ctx, o, destination, limit)
+	return h.groupsInDestination(ctx, o, destination, limit)
 }
 
 // groupsInDestination returns up to limit groups that the replay o would copy, and that have messages in the destination.
-func (e *Engine) groupsInDestination(ctx context.Context, o MoveOptions, destination QID, limit int) (groups []string, _ error) {
-	r, err := e.newHistoryReader(o.Source, o.Filter)
+func (h *Histories) groupsInDestination(ctx context.Context, o MoveOptions, destination QID, limit int) (groups []string, _ error) {
+	r, err := h.newReader(o.Source, o.Filter)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +58,7 @@ func (e *Engine) groupsInDestination(ctx context.Context, o MoveOptions, destina
 		slices.Sort(copied)
 		for _, group := range slices.Compact(copied) {
 			group = cmp.Or(group, o.Destination) // as in queue.putMovedLocked
-			lane, err := record.ReadLane(e.store, destination, Place{Kind: PlaceGroup, N: settings.GroupHash(group)})
+			lane, err := record.ReadLane(h.engine.store, destination, Place{Kind: PlaceGroup, N: settings.GroupHash(group)})
 			if err != nil {
 				return groups, err
 			}

@@ -9,6 +9,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/failures"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -147,6 +149,24 @@ func (s *scheduler) publish(name string, d *Delivery) error {
 	if errors.Is(err, ErrNotHeld) { // the message has been removed
 		err = nil
 	}
-	s.client.engine.noteDelayedPublish(name, p.Topic, err)
+	s.noteDelayedPublish(name, p.Topic, err)
 	return err
+}
+
+// noteDelayedPublish records the outcome of publishing a delayed topic message that the named queue holds.
+func (s *scheduler) noteDelayedPublish(holder, topic string, err error) {
+	tracker := s.client.engine.failures
+	if err == nil {
+		tracker.Clear(failures.Schedule, holder+"\x00"+topic)
+		return
+	}
+	tracker.Fail(failures.Schedule, holder+"\x00"+topic, func() failures.Failure {
+		return failures.Failure{
+			Subject: fmt.Sprintf("delayed messages for the topic %.200q", match.HideToken(topic)),
+			Cause:   "are due, but cannot be published",
+			Detail:  withNames(err),
+			Remedy:  "make room in the subscribers' queues or on the disk; the broker keeps trying",
+			Queues:  []string{holder},
+		}
+	})
 }

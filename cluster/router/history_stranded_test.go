@@ -73,7 +73,7 @@ func TestHistoryOfAQueueWithStrandedDeadLetters(t *testing.T) {
 		t.Errorf("shard 1 explains %q, want a sentence about the history: %v", text, err)
 	}
 	f.must(operator.Purge(t.Context(), "dead"))
-	if entries := home.History("dead").Entries; entries != 0 {
+	if entries := home.Histories().Stats("dead").Entries; entries != 0 {
 		t.Errorf("%d entries remain after an operator's purge", entries)
 	}
 }

@@ -27,20 +27,27 @@ type scheduleGrowth struct {
 
 // planSchedules plans the file's schedules, after its queues have been planned.
 func (im *queueImport) planSchedules(ctx context.Context, list []adminapi.ScheduleDefinition) error {
+	if len(list) == 0 {
+		return nil
+	}
+	schedules, err := im.engine.Schedules()
+	if err != nil {
+		return im.text.locate("/schedules", err)
+	}
 	listed := map[string]bool{}
 	var growth scheduleGrowth
 	for i, d := range list {
 		pointer := fmt.Sprint("/schedules/", i)
 		err := errListedTwice
 		if !listed[d.Name] {
-			err = im.planSchedule(ctx, pointer, d, &growth)
+			err = im.planSchedule(ctx, schedules, pointer, d, &growth)
 		}
 		if err != nil {
 			return im.text.locate(pointer, err)
 		}
 		listed[d.Name] = true
 	}
-	if err := im.engine.CheckScheduleRoom(growth.count, growth.bytes); err != nil {
+	if err := schedules.CheckRoom(growth.count, growth.bytes); err != nil {
 		return im.text.locate("/schedules", err)
 	}
 	return nil
@@ -48,9 +55,9 @@ func (im *queueImport) planSchedules(ctx context.Context, list []adminapi.Schedu
 
 // planSchedule plans to store d unless it equals the stored schedule.
 func (im *queueImport) planSchedule(
-	ctx context.Context, pointer string, d adminapi.ScheduleDefinition, growth *scheduleGrowth,
+	ctx context.Context, schedules *core.Schedules, pointer string, d adminapi.ScheduleDefinition, growth *scheduleGrowth,
 ) error {
-	old, err := im.engine.OperatorSchedule(ctx, d.Name)
+	old, err := schedules.Named(ctx, d.Name)
 	isNew := errors.Is(err, core.ErrNoSchedule)
 	if err != nil && !isNew {
 		return err

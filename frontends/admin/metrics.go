@@ -257,7 +257,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	} {
 		ch <- prometheus.MustNewConstMetric(c.refused, prometheus.CounterValue, float64(v), reason)
 	}
-	skipped := a.engine.SkippedHistoryEntries()
+	skipped := a.engine.Histories().Skipped()
 	ch <- prometheus.MustNewConstMetric(c.historySkipped, prometheus.CounterValue, float64(skipped))
 	top, all, err := a.exported.update(ctx, a.engine, c.limit)
 	if err != nil {

@@ -166,7 +166,7 @@ func (a *backend) previewOverflow(r *http.Request, req adminapi.TaskRequest) (ad
 	}
 	if move.History {
 		auditHistory(r)
-		h := a.engine.History(move.Source)
+		h := a.engine.Histories().Stats(move.Source)
 		source.Stats = adminapi.Stats{Messages: h.Entries, Ready: h.Entries, Bytes: h.Bytes}
 	}
 

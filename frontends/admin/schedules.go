@@ -29,12 +29,16 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 	if err := a.selectSchedules(r.Context(), p); err != nil {
 		return list, err
 	}
+	schedules, err := a.engine.Schedules()
+	if err != nil {
+		return list, err
+	}
 	reveal := s.revealContent(r)
 	size := 0
 	for i, selected := range p.items[:min(len(p.items), p.limit)] {
 		one := *selected
 		if reveal && !one.ByClient {
-			if one, err = a.engine.OperatorSchedule(r.Context(), one.Name); errors.Is(err, core.ErrNoSchedule) {
+			if one, err = schedules.Named(r.Context(), one.Name); errors.Is(err, core.ErrNoSchedule) {
 				continue
 			} else if err != nil {
 				return list, err
@@ -47,7 +51,7 @@ func (s *Server) listSchedules(a *backend, r *http.Request) (list adminapi.Sched
 			}
 		}
 		out := apiSchedule(one, reveal)
-		out.Error = a.engine.ScheduleFailure(one)
+		out.Error = schedules.Failure(one)
 		if reveal { // a version would let a monitor test guesses at the message
 			out.Version = scheduleVersion(out)
 		}
@@ -93,9 +97,13 @@ func apiSchedule(s core.NamedSchedule, withMessage bool) adminapi.Schedule {
 }
 
 func (a *backend) putSchedule(r *http.Request, req adminapi.ScheduleRequest) (adminapi.None, error) {
+	schedules, err := a.engine.Schedules()
+	if err != nil {
+		return nil, err
+	}
 	describe, err := queryFlag(r, "describe")
 	if err == nil && req.Dialect == "" {
-		req.Dialect, err = a.engine.DialectFor(r.Context(), r.PathValue("name"), req.Cron)
+		req.Dialect, err = schedules.DialectFor(r.Context(), r.PathValue("name"), req.Cron)
 	}
 	if err != nil {
 		return nil, err
