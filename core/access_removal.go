@@ -135,7 +135,7 @@ func (e *Engine) MarkListed(chosen func(user string) bool) {
 	if e.shard != HomeShard {
 		return
 	}
-	e.life.Background(func() {
+	e.life.Background("mark listed users", func() {
 		err := e.replaceUsers(e.life.Hooks, func(u access.User) access.User {
 			u.Listed = u.Listed || chosen(u.Name)
 			return u

@@ -319,24 +319,18 @@ func (c *stoppedCache) request() <-chan struct{} {
 	return c.requested
 }
 
-func (c *stoppedCache) run() {
-	for {
-		select {
-		case <-c.wake:
-		case <-c.life.Closing:
-			return
-		}
-		c.mu.Lock()
-		done := c.requested
-		c.requested = nil
-		c.mu.Unlock()
-		start := time.Now()
-		if err := c.renew(); err != nil && c.life.CheckServing() == nil {
-			c.life.LogError("failed to list stopped subscriptions", err)
-		}
-		close(done)
-		c.life.Sleep(stoppedPauseFactor*time.Since(start), nil)
+// scanOnce makes the requested scan. It then pauses, so that scans take a small part of the processor time.
+func (c *stoppedCache) scanOnce() {
+	c.mu.Lock()
+	done := c.requested
+	c.requested = nil
+	c.mu.Unlock()
+	start := time.Now()
+	if err := c.renew(); err != nil && c.life.CheckServing() == nil {
+		c.life.LogError("failed to list stopped subscriptions", err)
 	}
+	close(done)
+	c.life.Sleep(stoppedPauseFactor*time.Since(start), nil)
 }
 
 // renew replaces the list, and logs its new entries.

@@ -15,7 +15,7 @@ import (
 // PageOutLocked starts to drop the queue's idle message groups from memory, in the background.
 func (q *queue) PageOutLocked() {
 	run := q.pagerLocked().PageOutTask(q)
-	q.goLocked(func() {
+	q.goLocked("page out groups", func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		if err := run(); err != nil {

@@ -53,7 +53,7 @@ func (h *Histories) reclaimIfDue() *historyReclaim {
 	running := h.running
 	h.mu.Unlock()
 	if starts {
-		h.engine.life.Background(func() {
+		h.engine.life.Background("reclaim the space of histories", func() {
 			defer close(running.done)
 			h.reclaimOnce()
 		})

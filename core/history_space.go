@@ -143,20 +143,20 @@ func (h *Histories) spaceForMessages() (used, free int64) {
 
 // start begins to enforce the limit, once there is a history.
 func (h *Histories) start() {
-	e := h.engine
-	if h.space == nil {
+	if h.space != nil {
+		h.started.Do(func() { h.engine.life.Every("trim histories", historyCheckInterval, h.trimOnce) })
+	}
+}
+
+// trimOnce adapts the limit to the free space, and starts to trim the histories that exceed it.
+func (h *Histories) trimOnce() {
+	if h.engine.life.IsDraining() {
 		return
 	}
-	h.started.Do(func() {
-		e.life.Background(func() {
-			for ; !e.life.Stopped() && !e.life.IsDraining(); e.life.Sleep(historyCheckInterval, nil) {
-				for _, source := range h.updateLimit() {
-					e.trimQueue(historyName(source))
-				}
-				h.reclaimIfDue()
-			}
-		})
-	})
+	for _, source := range h.updateLimit() {
+		h.engine.trimQueue(historyName(source))
+	}
+	h.reclaimIfDue()
 }
 
 // allowed returns the bytes that all histories together may keep.

@@ -41,45 +41,6 @@ const sweepLanes = 32
 // dropBatch limits how many messages one commit removes when expiring messages or trimming a queue to its limits.
 const dropBatch = 512
 
-// sweep does the engine's periodic work until the engine stops. Each scan of storage has a goroutine of its own, so that it
-// delays no other work.
-func (e *Engine) sweep() {
-	e.life.Background(e.resolver.keepDeadLetterQueues) // the policies may have changed since the last start
-	t := time.NewTicker(sweepInterval)
-	defer t.Stop()
-	scans := []func(){e.singleTask(e.expiry.run), e.singleTask(e.retained.Sweep), e.singleTask(e.reaper.CollectBodies)}
-	for {
-		select {
-		case <-t.C:
-			e.seq.StoreClockState()
-			e.evictIdle()
-			for _, start := range scans {
-				start()
-			}
-			e.delayedAges.Sweep()
-			e.discards.LogSuppressed()
-			e.quotas.Sweep()
-		case <-e.life.Closing:
-			return
-		case <-e.life.Failed:
-			return
-		}
-	}
-}
-
-// singleTask returns a function that starts f in the background, unless f is still running.
-func (e *Engine) singleTask(f func()) (start func()) {
-	var running sync.Mutex
-	return func() {
-		if running.TryLock() {
-			e.life.Background(func() {
-				defer running.Unlock()
-				f()
-			})
-		}
-	}
-}
-
 // expirySweep calls Engine.sweepQueue for every stored queue. A slow queue continues in the background.
 type expirySweep struct {
 	store      Store
@@ -114,7 +75,7 @@ func needsSweep(c *settings.QueueConfig) bool {
 	return !c.InOrder || c.Retention != 0 || c.ExpiredToDLQ
 }
 
-func (s *expirySweep) run() {
+func (s *expirySweep) sweepOnce() {
 	s.mu.Lock()
 	s.previous = s.heads
 	s.heads = make(map[QID]int64)
@@ -149,7 +110,7 @@ func (s *expirySweep) visit(name string, qid QID) error {
 	}
 	s.slots <- struct{}{}
 	done := make(chan struct{})
-	life.Background(func() {
+	life.Background("expire the messages of a queue", func() {
 		defer close(done)
 		head := s.sweepQueue(name, qid, head)
 		<-s.slots

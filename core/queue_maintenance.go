@@ -31,7 +31,7 @@ type maintenance struct {
 func (q *queue) maintenanceLocked() *maintenance {
 	if q.maintenance == nil {
 		q.maintenance = &maintenance{q: q, wake: make(chan struct{}, 1), done: make(chan struct{})}
-		q.goLocked(q.maintenance.run)
+		q.goLocked("maintain a queue", q.maintenance.run)
 	}
 	return q.maintenance
 }

@@ -275,9 +275,9 @@ func (q *queue) unref() {
 }
 
 // goLocked runs f in the background, with a reference to q.
-func (q *queue) goLocked(f func()) {
+func (q *queue) goLocked(name string, f func()) {
 	q.ref()
-	q.engine.life.Background(func() {
+	q.engine.life.Background(name, func() {
 		defer q.unref()
 		f()
 	})
@@ -332,21 +332,6 @@ func (q *queue) unload() {
 	q.evict()
 }
 
-// limitLoaded calls evictIdle whenever too many queues are loaded, so that a client that uses very many queues cannot
-// exhaust memory. It runs until the engine stops.
-func (e *Engine) limitLoaded() {
-	for {
-		select {
-		case <-e.queues.overLimit:
-			e.evictIdle()
-		case <-e.life.Closing:
-			return
-		case <-e.life.Failed:
-			return
-		}
-	}
-}
-
 // evictIdle unloads the queues that have not been used since the previous call.
 func (e *Engine) evictIdle() {
 	for _, q := range e.queues.all() {
@@ -362,23 +347,6 @@ const (
 	reclaimPause         = 20 * time.Millisecond
 	reclaimPausePerQueue = 20 * time.Microsecond
 )
-
-// reclaimCache keeps part of the message cache free for the queues that are being consumed; see lanes.Cache. It runs
-// until the engine stops.
-func (e *Engine) reclaimCache() {
-	for {
-		select {
-		case <-e.budget.Cache.Pressure():
-			queues := e.queues.all()
-			shrinkCaches(queues)
-			e.life.Sleep(reclaimPause+time.Duration(len(queues))*reclaimPausePerQueue, nil)
-		case <-e.life.Closing:
-			return
-		case <-e.life.Failed:
-			return
-		}
-	}
-}
 
 // shrinkCaches evicts messages from the queues that are not being consumed, and then from those that cache the most.
 func shrinkCaches(queues []*queue) {
@@ -406,4 +374,12 @@ func shrinkCaches(queues []*queue) {
 		u.q.dispatch.ShrinkCache()
 		u.q.mu.Unlock()
 	}
+}
+
+// reclaimCacheOnce frees part of the message cache for the queues that are being consumed; see lanes.Cache. It then pauses,
+// because it visits every loaded queue.
+func (e *Engine) reclaimCacheOnce() {
+	queues := e.queues.all()
+	shrinkCaches(queues)
+	e.life.Sleep(reclaimPause+time.Duration(len(queues))*reclaimPausePerQueue, nil)
 }

@@ -65,7 +65,7 @@ func (u *queueUsage) current() bool {
 // startLoad runs load in the background, the first time that it is called.
 func (u *queueUsage) startLoad() {
 	u.started.Do(func() {
-		u.engine.life.Background(func() {
+		u.engine.life.Background("count stored queues", func() {
 			if err := u.load(); err != nil && !errors.Is(err, ErrNotPrimary) {
 				u.engine.life.LogError("failed to count the stored queues", err)
 			}

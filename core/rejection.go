@@ -112,7 +112,7 @@ func (e *Engine) resumeRejections() error {
 		}
 		return true
 	})
-	e.life.Background(func() {
+	e.life.Background("resume dead letters", func() {
 		// A load can fail for a while, for example until the node has its lease.
 		for ; len(byQueue) > 0 && !e.life.Stopped(); e.life.Sleep(maintenanceRetry, nil) {
 			maps.DeleteFunc(byQueue, func(queue string, records []string) bool {

@@ -106,7 +106,7 @@ func (s *scheduler) resume(store change.Index) error {
 	return nil
 }
 
-func (s *scheduler) start() { s.started.Do(func() { s.life.Background(s.run) }) }
+func (s *scheduler) start() { s.started.Do(func() { s.life.Background("run the scheduler", s.run) }) }
 
 // wake makes the scheduler look for due messages in the named queue.
 func (s *scheduler) wake(name string) {
@@ -126,43 +126,63 @@ func (s *scheduler) declare(l *queueOpsList, name string, cfg settings.QueueConf
 	return q, err
 }
 
+// schedulerTurns is what the scheduler's goroutine keeps from one pass to the next.
+type schedulerTurns struct {
+	options ReceiveOptions
+	watches map[string]*Watch
+	held    map[string][]Delivery // by queue, the received messages for which its last time slice did not suffice
+	warned  time.Time
+}
+
 func (s *scheduler) run() {
-	o := ReceiveOptions{Max: schedulerBatch, MaxBytes: schedulerBatchBytes, Owner: s.client.NewOwner()}
-	watches := make(map[string]*Watch)
-	held := make(map[string][]Delivery) // by queue, the received messages for which its last time slice did not suffice
-	var warned time.Time
+	turns := &schedulerTurns{
+		options: ReceiveOptions{Max: schedulerBatch, MaxBytes: schedulerBatchBytes, Owner: s.client.NewOwner()},
+		watches: make(map[string]*Watch),
+		held:    make(map[string][]Delivery),
+	}
 	for !s.life.Stopped() && !s.life.IsDraining() {
 		s.life.Sleep(time.Hour, s.wakeup)
-		s.mu.Lock()
-		names := s.ready
-		s.ready = make(map[string]bool)
-		s.working = true
-		s.mu.Unlock()
-		for name := range names {
-			if watches[name] == nil {
-				watches[name] = NewWatch(func() { s.wake(name) })
-			}
-			o.Watch = watches[name]
-			lock := s.lockOf(name)
-			if !lock.tryAcquire() {
-				continue
-			}
-			rest, err := s.publishDue(name, o, held[name])
-			lock.release()
-			held[name] = rest
-			if len(rest) == 0 {
-				delete(held, name)
-			}
-			if errors.Is(err, ErrNoQueue) {
-				delete(watches, name)
-			} else if err != nil && !s.life.Stopped() && time.Since(warned) > time.Minute {
-				warned = time.Now()
-				s.life.Log.Warn("cannot publish delayed topic messages or run schedules; retrying", "queue", name, "error", err)
-			}
-		}
-		s.mu.Lock()
-		s.working = false
-		s.mu.Unlock()
+		s.runOnce(turns)
+	}
+}
+
+// runOnce gives one turn to each queue that may have a due message.
+func (s *scheduler) runOnce(turns *schedulerTurns) {
+	s.mu.Lock()
+	names := s.ready
+	s.ready = make(map[string]bool)
+	s.working = true
+	s.mu.Unlock()
+	for name := range names {
+		s.takeTurn(turns, name)
+	}
+	s.mu.Lock()
+	s.working = false
+	s.mu.Unlock()
+}
+
+// takeTurn publishes the due messages of a queue for one time slice, unless the queue is paused.
+func (s *scheduler) takeTurn(turns *schedulerTurns, name string) {
+	if turns.watches[name] == nil {
+		turns.watches[name] = NewWatch(func() { s.wake(name) })
+	}
+	o := turns.options
+	o.Watch = turns.watches[name]
+	lock := s.lockOf(name)
+	if !lock.tryAcquire() {
+		return
+	}
+	rest, err := s.publishDue(name, o, turns.held[name])
+	lock.release()
+	turns.held[name] = rest
+	if len(rest) == 0 {
+		delete(turns.held, name)
+	}
+	if errors.Is(err, ErrNoQueue) {
+		delete(turns.watches, name)
+	} else if err != nil && !s.life.Stopped() && time.Since(turns.warned) > time.Minute {
+		turns.warned = time.Now()
+		s.life.Log.Warn("cannot publish delayed topic messages or run schedules; retrying", "queue", name, "error", err)
 	}
 }
 

@@ -404,7 +404,7 @@ func (m *taskTable) load() error {
 				t.stopLocked()
 			}
 			if t.State.Active() {
-				m.engine.life.Background(func() { m.run(t, nil) })
+				m.engine.life.Background("run a move task", func() { m.run(t, nil) })
 			}
 		}
 	}
@@ -483,7 +483,7 @@ func (m *taskTable) startIn(q *queue, task MoveTask, source QID) (MoveTask, *com
 		return MoveTask{}, nil, err
 	}
 	pending := q.journal.LastResult()
-	m.engine.life.Background(func() { m.run(t, pending) })
+	m.engine.life.Background("run a move task", func() { m.run(t, pending) })
 	return task, done, nil
 }
 

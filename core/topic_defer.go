@@ -104,7 +104,7 @@ func (t *deferredCopies) join(queue string, start bool) *copyQueue {
 		t.byQueue[queue] = b
 		t.count.Add(1)
 		t.started.Add(1)
-		t.client.engine.life.Background((&copyWorker{table: t, source: b}).run)
+		t.client.engine.life.Background("make deferred copies", (&copyWorker{table: t, source: b}).run)
 	}
 	b.joined++
 	return b

@@ -82,19 +82,23 @@ type sampler struct {
 // return no samples. It must not be called concurrently.
 func (s *Server) RecordSamples(ctx context.Context) {
 	for tick := time.Tick(sampleInterval); ; {
-		s.conns.traffic.sample(s.conns.matching(clientFilter{}))
-		if a := s.acquire(); a != nil {
-			err := a.sampler.sample(ctx, a.engine, s.resources(), s.frontendsAccepted()+a.accepted.Load())
-			if err != nil && ctx.Err() == nil && !isStop(err) {
-				s.log.Warn("sampling the activity failed", "error", err)
-			}
-			a.release()
-		}
+		s.sampleOnce(ctx)
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick:
 		}
+	}
+}
+
+func (s *Server) sampleOnce(ctx context.Context) {
+	s.conns.traffic.sample(s.conns.matching(clientFilter{}))
+	if a := s.acquire(); a != nil {
+		err := a.sampler.sample(ctx, a.engine, s.resources(), s.frontendsAccepted()+a.accepted.Load())
+		if err != nil && ctx.Err() == nil && !isStop(err) {
+			s.log.Warn("sampling the activity failed", "error", err)
+		}
+		a.release()
 	}
 }
 

@@ -79,7 +79,7 @@ func (rp *Reaper) Start() error {
 	if err != nil {
 		return err
 	}
-	rp.life.Background(rp.run)
+	rp.life.Background("delete purged messages", rp.run)
 	return nil
 }
 
@@ -188,7 +188,7 @@ func (rp *Reaper) addShared(r ReapTask) {
 	idle := len(rp.sharing) == 1
 	rp.mu.Unlock()
 	if idle {
-		rp.life.Background(rp.runShared)
+		rp.life.Background("delete messages with shared bodies", rp.runShared)
 	}
 }
 

@@ -35,7 +35,7 @@ func newTestSequencer(c Config) *Sequencer {
 
 // start runs seq until the test ends.
 func start(t *testing.T, seq *Sequencer, to change.Committer) {
-	seq.life.Background(func() { seq.Run(to) })
+	seq.life.Background("commit", func() { seq.Run(to) })
 	t.Cleanup(func() {
 		seq.life.Close()
 		seq.Close()

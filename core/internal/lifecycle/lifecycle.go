@@ -120,16 +120,6 @@ func (s *State) LogError(what string, err error, args ...any) {
 // Stopped reports whether the engine has failed or is closing.
 func (s *State) Stopped() bool { return isClosed(s.Failed) || isClosed(s.Closing) }
 
-// Background runs f in a goroutine that Wait waits for. After Close, f does not run.
-func (s *State) Background(f func()) {
-	s.workMu.Lock()
-	defer s.workMu.Unlock()
-	if s.closed {
-		return
-	}
-	s.work.Go(f)
-}
-
 // Err returns the error that stopped the engine, or nil.
 func (s *State) Err() error {
 	if isClosed(s.Failed) {
@@ -137,9 +127,6 @@ func (s *State) Err() error {
 	}
 	return nil
 }
-
-// Wait waits for the goroutines that Background has started. Call it after Close.
-func (s *State) Wait() { s.work.Wait() }
 
 func isClosed(ch <-chan struct{}) bool {
 	select {

@@ -77,7 +77,7 @@ func (d *DelayedAges) Oldest(qid change.QID, st QueueState, newest change.Seq) (
 	}
 	s, isNew := d.join(qid)
 	if isNew {
-		d.life.Background(func() {
+		d.life.Background("find the oldest delayed message", func() {
 			defer close(s.done)
 			s.err = d.search(s, qid, &st, newest)
 			small := len(s.ranges) <= 1 && st.Delayed < minRangeMessages

@@ -53,7 +53,7 @@ func run(t *testing.T, test func(*testing.T, *fixture)) {
 		life := lifecycle.New(slog.New(slog.DiscardHandler), nil)
 		clk := clock.New(clock.Options{Logger: life.Log})
 		seq := commit.NewSequencer(commit.Config{Life: life, Clock: clk, Events: new(event.Bus), FirstSeq: 1})
-		life.Background(func() { seq.Run(db) })
+		life.Background("commit", func() { seq.Run(db) })
 		t.Cleanup(func() {
 			life.Close()
 			seq.Close()

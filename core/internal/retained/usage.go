@@ -128,7 +128,7 @@ func (s *Store) startCount() *count {
 	n = &count{policy: policy, started: time.Now(), written: make(map[uint64]bool), done: make(chan struct{})}
 	u.count.Store(n)
 	s.mu.Unlock()
-	s.life.Background(func() {
+	s.life.Background("count retained messages", func() {
 		defer close(n.done)
 		n.err = s.runCount(n)
 		s.mu.Lock()
