@@ -16,10 +16,9 @@ const (
 	raisedFormat        = 8
 )
 
-// formatGate keeps such data out of the store until every node can read it.
+// formatGate raises the format before the store gets such data.
 type formatGate struct {
-	checkUpgraded func() error // Options.CheckUpgraded; may be nil
-	raised        atomic.Bool
+	raised atomic.Bool
 }
 
 func (g *formatGate) load(store change.Index) error {
@@ -32,11 +31,6 @@ func (g *formatGate) load(store change.Index) error {
 func (g *formatGate) check(store change.Index) error {
 	if g.raised.Load() {
 		return nil
-	}
-	if g.checkUpgraded != nil {
-		if err := g.checkUpgraded(); err != nil {
-			return fmt.Errorf("%w: %w", ErrUpgradePending, err)
-		}
 	}
 	// Under format 7, a client could give its queue a name that would now be taken for a history.
 	var taken string
@@ -66,8 +60,8 @@ func (g *formatGate) raise(store change.Index, write func([]change.Edit) error) 
 	return err
 }
 
-// RequireFormat must succeed before anything is stored that needs format 8. It fails with ErrUpgradePending while a node
-// may run an earlier version. Once it has succeeded, earlier versions refuse the store. The caller may hold queue locks.
+// RequireFormat must succeed before anything is stored that needs format 8. It fails with ErrUpgradePending while an old
+// queue has the name of a history. Once it has succeeded, v0.1.0 refuses the store. The caller may hold queue locks.
 func (e *Engine) RequireFormat() error {
 	return e.format.raise(e.store, func(edits []change.Edit) error {
 		_, err := e.seq.Write(edits...) // later changes cannot become durable before this one
@@ -80,7 +74,7 @@ func (e *Engine) CheckFormat() error { return e.format.check(e.store) }
 
 // RequireFormatOf is like Engine.RequireFormat, until an engine is opened with the same options.
 func RequireFormatOf(o Options) error {
-	g := formatGate{checkUpgraded: o.CheckUpgraded}
+	var g formatGate
 	if err := g.load(o.Store); err != nil {
 		return err
 	}

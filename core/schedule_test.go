@@ -334,13 +334,6 @@ func TestRunsMissedBeforeARestoreAreSentOnce(t *testing.T) {
 	})
 }
 
-func TestSchedulesWaitForTheUpgrade(t *testing.T) {
-	tune := func(o *core.Options) { o.CheckUpgraded = func() error { return errors.New("node 2 is old") } }
-	withUsers(t, tune, func(t *testing.T, n *aclNode) {
-		n.fails(addSchedule(n.as("operator"), everySecond("j", "q"), core.Message{}), core.ErrUpgradePending)
-	})
-}
-
 func TestRemovalsDoNotStarveOtherSchedules(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-1", settings.QueueConfig{}))
