@@ -13,21 +13,21 @@ import (
 // maintenanceRetry is the pause after background work has failed.
 const maintenanceRetry = time.Second
 
-// maintenance is the background task of one queue. It trims the queue, moves dead letters and expires messages, one batch
+// maintenance is the background work of one queue. It trims the queue, moves dead letters and expires messages, one batch
 // of each in turn, and ends when nothing is left to do.
 type maintenance struct {
 	q    *queue
 	wake chan struct{} // signaled when trim is set
-	done chan struct{} // closed when the task ends
+	done chan struct{} // closed when the maintenance ends
 
 	// The requested work is guarded by q.mu.
 	trim, expire bool
 	deadLetters  []*deadLetterJob // oldest first
 
-	scan *expiryScan // the scan in progress, or nil; used only by the task's goroutine
+	scan *expiryScan // the scan in progress, or nil; used only by its goroutine
 }
 
-// maintenanceLocked returns the queue's task, starting it if necessary. The caller requests work before it unlocks the queue.
+// maintenanceLocked returns the queue's maintenance, starting it if necessary. The caller requests work before it unlocks the queue.
 func (q *queue) maintenanceLocked() *maintenance {
 	if q.maintenance == nil {
 		q.maintenance = &maintenance{q: q, wake: make(chan struct{}, 1), done: make(chan struct{})}
@@ -36,14 +36,14 @@ func (q *queue) maintenanceLocked() *maintenance {
 	return q.maintenance
 }
 
-// deadLetterLaterLocked hands a job to the queue's task.
+// deadLetterLaterLocked hands a job to the queue's maintenance.
 func (q *queue) deadLetterLaterLocked(job *deadLetterJob) {
 	job.done = make(chan struct{})
 	t := q.maintenanceLocked()
 	t.deadLetters = append(t.deadLetters, job)
 }
 
-// lastDeadLetterJobLocked returns the newest unfinished job of the queue's task, or nil.
+// lastDeadLetterJobLocked returns the newest unfinished job of the queue's maintenance, or nil.
 func (q *queue) lastDeadLetterJobLocked() *deadLetterJob {
 	if q.maintenance == nil || len(q.maintenance.deadLetters) == 0 {
 		return nil
@@ -58,7 +58,7 @@ func (t *maintenance) run() {
 		if !ok {
 			return
 		}
-		if t.q.lacksHistory() { // the change of settings that has started this task may also have turned the history on
+		if t.q.lacksHistory() { // the change of settings that has started the maintenance may also have turned the history on
 			t.q.engine.histories.create(t.q)
 		}
 		t.trimStep()
@@ -73,7 +73,7 @@ func (t *maintenance) run() {
 	}
 }
 
-// next returns the oldest job, if any, and starts a requested scan. It returns false, which ends the task, if there is no
+// next returns the oldest job, if any, and starts a requested scan. It returns false, which ends the maintenance, if there is no
 // work or the engine has stopped.
 func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 	q := t.q
@@ -87,7 +87,7 @@ func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 		job = t.deadLetters[0]
 	}
 	if q.engine.life.Stopped() {
-		return nil, false // q.maintenance stays set, so that no other task starts
+		return nil, false // q.maintenance stays set, so that no other starts
 	}
 	if job == nil && t.scan == nil && !t.trim {
 		q.maintenance = nil

@@ -342,7 +342,7 @@ func (e *Engine) evictIdle() {
 	e.queues.resetLimit()
 }
 
-// A pass of reclaimCache visits every loaded queue, so the pause after it grows with their number.
+// A call of reclaimCacheOnce visits every loaded queue, so the pause after it grows with their number.
 const (
 	reclaimPause         = 20 * time.Millisecond
 	reclaimPausePerQueue = 20 * time.Microsecond
