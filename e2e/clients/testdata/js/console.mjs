@@ -58,8 +58,12 @@ async function checkTrace() {
   assert.ok(!rows.join().includes("private reading"));
   await accessible("the trace of a queue");
 
-  const ended = page.waitForEvent("requestfailed", (r) => r.url().includes("connections/trace"));
+  // The trace goes on behind the queue's other tabs, and ends when the user leaves the queue.
   await follow("Messages");
+  await follow("Trace");
+  await page.getByText("Tracing.").waitFor();
+  const ended = page.waitForEvent("requestfailed", (r) => r.url().includes("connections/trace"));
+  await page.getByRole("link", { name: "Topics", exact: true }).first().click();
   await ended;
 }
 
