@@ -106,7 +106,11 @@ func verifyShardBackups(t *testing.T, dir string) {
 		resume := []string{"shard", "resume", "1", "--admin", "http://" + home.Admin}
 		preview, _ := command(t, resume...).CombinedOutput() // fails, whether or not the shard is suspended
 		if id := regexp.MustCompile(`--preview (\w+)`).FindSubmatch(preview); id != nil {
-			runOffline(t, append(resume, "--yes", "--preview", string(id[1]))...)
+			out, err := command(t, append(resume, "--yes", "--preview", string(id[1]))...).CombinedOutput()
+			outdated := strings.Contains(string(out), "differ from preview") // the shards have only just started
+			if err != nil && !outdated {
+				t.Fatalf("resume shard 1: %v\n%s", err, out)
+			}
 		}
 		return command(t, "queue", "peek", "far", "--admin", "http://"+home.Admin).Run() == nil, nil
 	}))
