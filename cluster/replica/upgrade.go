@@ -59,15 +59,26 @@ func runsOutdatedCluster(members []gossip.Member, shard int) bool {
 	return outdatedPrimary || halfOutdated
 }
 
+// awaitSeeds waits until every seed has been tried. A seed that drops packets takes seconds to fail, so it waits only for
+// discoveryTimeout if another running node is known by then.
+func (m *membership) awaitSeeds(ctx context.Context) {
+	isOther := func(p gossip.Member) bool { return p.State == gossip.Alive && p.Node.Name != m.opts.Node }
+	for ctx.Err() == nil && wait.For(m.gossip.SeedsTried(), discoveryTimeout) {
+		if slices.ContainsFunc(m.currentMembers(), isOther) {
+			return
+		}
+	}
+}
+
 // awaitOutdatedNodes waits until this node would no longer start beside a cluster that runs v0.1.0. Call it before opening the
 // store or the log, so that the node can still return to its earlier binary.
 func (r *Replica) awaitOutdatedNodes(ctx context.Context) error {
 	defer r.activity.Store("")
-	wait.For(r.members.gossip.SeedsTried(), discoveryTimeout)
+	r.members.awaitSeeds(ctx)
 	for logged := ""; ; {
 		members := r.members.currentMembers()
 		if !runsOutdatedCluster(members, r.opts.Shard) {
-			return nil
+			return ctx.Err() // if it has ended, the members may be incomplete
 		}
 		if reason := outdatedProblems(members)[0]; reason != logged {
 			r.logger.Error("cannot join the cluster", "reason", reason)

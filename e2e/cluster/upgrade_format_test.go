@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -81,13 +82,22 @@ func TestUpgradeToFormat8(t *testing.T) {
 	t.Setenv(harness.BrokerVariable, u.old)
 	t.Run("standalone", u.testStandalone)
 	t.Run("embedded", u.testEmbedded)
+	t.Run("backup", u.testBackup)
 	t.Run("PostgreSQL", u.testDatabase)
 	t.Run("shards", u.testShards)
 }
 
-// requireWaits restarts a node with the new binary, and requires that it does not join.
+// requireWaits restarts a node with the new binary, and requires that it does not join, although its first seed never responds.
 func (u formatUpgrade) requireWaits(m *member) {
 	m.t.Helper()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	must(m.t, err)
+	defer silent.Close()
+	seeds := &m.args[slices.Index(m.args, "--join")+1]
+	original := *seeds
+	*seeds = silent.Addr().String() + "," + original
+	defer func() { *seeds = original }()
+
 	m.stop()
 	m.binary = u.current
 	m.launch()
@@ -100,13 +110,13 @@ func (u formatUpgrade) requireWaits(m *member) {
 	})
 }
 
-// restartAll stops the nodes, and then starts them with the new binary.
-func (u formatUpgrade) restartAll(members ...*member) {
+// restartAllWith stops the nodes, and then starts them with the binary.
+func restartAllWith(binary string, members ...*member) {
 	for _, m := range members {
 		m.stop()
 	}
 	for _, m := range members {
-		m.binary = u.current
+		m.binary = binary
 		m.start()
 	}
 }
@@ -195,14 +205,44 @@ func (u formatUpgrade) testEmbedded(t *testing.T) {
 	backlog.requireNoLoss()
 }
 
+// testBackup returns from an upgraded cluster to the old version, which cannot read the converted log.
+func (u formatUpgrade) testBackup(t *testing.T) {
+	tc := startCluster(t)
+	backlog := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs)
+	restartAllWith(u.current, tc.members()...)
+	retry(t, "wait for a healthy cluster", tc.health)
+	backlog.write(20)
+	backup := filepath.Join(t.TempDir(), "backup.tar")
+	t.Setenv(harness.BrokerVariable, u.current)
+	primary, _ := tc.awaitPrimary("")
+	_, err := runBroker(t, "backup", "download", backup, "--admin", "http://"+primary.admin)
+	must(t, err)
+
+	t.Setenv(harness.BrokerVariable, u.old)
+	for _, m := range tc.members() {
+		m.stop()
+		must(t, os.RemoveAll(m.dataDir()))
+	}
+	_, err = runBroker(t, "restore", backup, "--data", tc.a.dataDir(), "--node", "a")
+	must(t, err)
+	for _, m := range tc.members() {
+		m.binary = u.old
+		m.start()
+	}
+	retry(t, "wait for a healthy cluster", tc.health)
+	backlog.requireNoLoss()
+}
+
 func (u formatUpgrade) testDatabase(t *testing.T) {
 	p := postgres().startPair(t)
 	p.ledger.write(20)
 	u.requireWaits(p.b)
-	u.restartAll(p.a, p.b)
-	retry(t, "wait for a healthy cluster", p.health)
-	p.makePrimary(p.b)
-	p.ledger.write(20)
+	for _, binary := range []string{u.current, u.old, u.current} {
+		restartAllWith(binary, p.a, p.b)
+		retry(t, "wait for a healthy cluster", p.health)
+		p.makePrimary(p.b)
+		p.ledger.write(20)
+	}
 	p.b.args = append(p.b.args, configFlag(t, limitedQueue)...)
 	p.a.stop()
 	restartWith(p.b, u.current)
@@ -222,7 +262,7 @@ func (u formatUpgrade) testShards(t *testing.T) {
 	c := harness.StartShards(t, 2)
 	home, other := adoptShard(t, c.Shards[0]), adoptShard(t, c.Shards[1])
 	u.requireWaits(other.b)
-	u.restartAll(slices.Concat(home.members(), other.members())...)
+	restartAllWith(u.current, slices.Concat(home.members(), other.members())...)
 	retry(t, "wait for a healthy shard", home.health)
 	retry(t, "wait for a healthy shard", other.health)
 
