@@ -22,7 +22,7 @@ services:
       - 127.0.0.1:9325:9325 # admin API and web console
 
   function:
-    image: public.ecr.aws/lambda/python:3.13
+    image: public.ecr.aws/lambda/python:3.14
     command: [handler.handle]
     # The emulator can still crash if the broker restarts during a call.
     restart: unless-stopped
