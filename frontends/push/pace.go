@@ -10,12 +10,37 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
+const (
+	// slowClientAfter is how long a window must have been closed for reopenGrace to apply, so that fast clients never wait.
+	slowClientAfter = 50 * time.Millisecond
+	// reopenGrace is enough for a busy broker to execute the requests that have already arrived.
+	reopenGrace = 5 * time.Millisecond
+)
+
 // pacer limits a connection's deliveries to the client's TCP receive window; see ConsumeOptions.DeletesOnWrite. The kernel
 // and a standby would otherwise accept megabytes for a slow client, and drop them when the connection ends. Responses are not
 // limited.
 type pacer struct {
 	timer  *Timer    // calls checkWindow; nil while the window is open
 	closed time.Time // when the window closed
+	opened time.Time // when it was first seen open again, or zero
+}
+
+// remainingGrace returns how much longer deliveries must wait although the client has room. A client that closes first
+// unsubscribes, and then discards its input, which opens the window. Its requests must take effect before the window is
+// filled again.
+func (p *pacer) remainingGrace(room int64) time.Duration {
+	if room <= 0 || p.timer == nil {
+		p.opened = time.Time{}
+		return 0
+	}
+	if p.opened.IsZero() {
+		p.opened = time.Now()
+	}
+	if p.opened.Sub(p.closed) < slowClientAfter {
+		return 0
+	}
+	return reopenGrace - time.Since(p.opened)
 }
 
 // clientRoom returns how many more bytes the client at a socket has room to receive, or HighWater if that is unknown.
@@ -39,6 +64,10 @@ func (c *Conn) paceLocked() {
 		return
 	}
 	room := min(clientRoom(c.Socket), HighWater)
+	if grace := p.remainingGrace(room); grace > 0 {
+		p.timer.Reset(grace)
+		return
+	}
 	c.out.withheld = HighWater - room
 	switch {
 	case room > 0:
