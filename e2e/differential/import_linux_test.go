@@ -76,7 +76,7 @@ func TestImportAllowsNoMoreThanMosquitto(t *testing.T) {
 
 // TestImportComparisonFindsDroppedDenyRule is the control for the test above.
 func TestImportComparisonFindsDroppedDenyRule(t *testing.T) {
-	acl := lines("topic #; topic deny a/b/#; user ann; topic #; topic deny a/#; pattern #; pattern deny home/%u/#")
+	acl := lines("topic #; topic deny a/b/#; user ann; topic #; topic deny a/#; pattern #; pattern deny home/%u/#; pattern " + markerTopic)
 	clients := []client{
 		{port: plainPort, id: "c0"},
 		{port: plainPort, id: "c1", user: "ann", password: "secret"},
