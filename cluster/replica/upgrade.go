@@ -59,8 +59,8 @@ func runsOutdatedCluster(members []gossip.Member, shard int) bool {
 	return outdatedPrimary || halfOutdated
 }
 
-// awaitSeeds waits until every seed has been tried. A seed that drops packets takes seconds to fail, so it waits only for
-// discoveryTimeout if another running node is known by then.
+// awaitSeeds waits until every seed has been tried, or until another running node is known. It looks for such a node after
+// each discoveryTimeout, because a seed that drops packets takes seconds to fail.
 func (m *membership) awaitSeeds(ctx context.Context) {
 	isOther := func(p gossip.Member) bool { return p.State == gossip.Alive && p.Node.Name != m.opts.Node }
 	for ctx.Err() == nil && wait.For(m.gossip.SeedsTried(), discoveryTimeout) {
